@@ -201,8 +201,7 @@ pub(crate) enum Command {
     ///
     /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
     /// started this line for a third. So a daily command runs every day, even when clocks change or timers have random
-    /// delays. If redsync does not run it, it says at a terminal who did, when, and when it is due again. Elsewhere, as
-    /// under cron, it says so with --verbose or --json.
+    /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
     ///
     /// The command finds the time that it was started for in REDSYNC_SCHEDULED: a multiple of the period since 1970, in
     /// seconds. Two runs may have the same on the day when clocks change.

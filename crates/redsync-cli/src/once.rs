@@ -1,7 +1,5 @@
 //! `once`: runs a command once in each period, over all machines.
 
-use std::io::{self, IsTerminal};
-
 use redsync::inspect::LastRun;
 use redsync::{Error, Guards, NodeError, Once};
 use serde_json::json;
@@ -109,9 +107,6 @@ async fn skipped(job: &Once, args: &OnceArgs, report: &Report) -> Result<Exit, F
         }
         None => format!("{name:?} is skipped: the nodes may have forgotten that it has run"),
     };
-    // cron mails what it reads, and this is what most machines do each time.
-    let is_usual = last.is_some() && !report.json && !report.verbose && !io::stderr().is_terminal();
-    let report = &Report { quiet: report.quiet || is_usual, ..*report };
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
     held::add_to(&mut facts, holder);

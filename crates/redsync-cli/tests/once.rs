@@ -85,15 +85,15 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
     let first = once("");
     assert_eq!((first.code, first.stderr.as_str()), (Some(0), ""), "{first}");
 
-    assert_eq!(once("").stderr, "", "cron mails what it reads");
-    let second = once("-v");
+    let second = once("");
 
     assert_eq!((second.code, second.stdout.as_str()), (Some(0), ""), "{second}");
-    assert!(second.stderr.contains("redsync: \"backup\" ran on web-1:311 "), "{second}");
+    assert!(second.stderr.starts_with("redsync: \"backup\" ran on web-1:311 "), "{second}");
     assert!(
         second.stderr.contains(" ago (") && second.stderr.contains("; it is due again in 23 h 59 min"),
         "{second}"
     );
+    assert_eq!(second.stderr.lines().count(), 1, "{second}");
     let event: serde_json::Value = serde_json::from_str(&once("--json").stderr).unwrap();
     assert_eq!((&event["warning"], &event["owner"]), (&"skipped".into(), &"web-1:311".into()), "{event}");
     assert!(event["due_in_ms"].as_u64().unwrap() > 86_000_000, "{event}");
