@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::seq::SliceRandom;
-
+use crate::ask::{Ballot, Hear, Returned, uptime_if};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
-use crate::fan_out::{Count, FanOut, NodeRequest, Returned};
 use crate::guard::Guard;
 use crate::leases::{Core, LeaseSet, RequestNumber};
-use crate::node::{Acquired, Node, Uptime};
+use crate::node::{Acquired, Uptime};
 use crate::options::AttemptConfig;
-use crate::protocol::Verdict;
 
 /// Asks every node at once for the lock. Decides as soon as the verdict is certain, or with `wait_for_all` after the last answer.
 ///
@@ -21,7 +18,6 @@ pub(crate) async fn attempt(
     core: &Arc<Core>,
     config: AttemptConfig,
     at_most: Duration,
-    shuffle: bool,
 ) -> Result<Guard, Error> {
     if core.keeper.is_shut() {
         return Err(Error::ShutDown);
@@ -30,7 +26,7 @@ pub(crate) async fn attempt(
     // Made before the client sends the first byte. If the caller then drops this future, the guard releases all leases.
     let leases = LeaseSet::new(Arc::clone(core), config);
     let guard = Guard::new(Arc::clone(&leases));
-    let asked = ask(&leases, at_most, shuffle).await;
+    let asked = ask(&leases, at_most).await;
     let left = at_most.saturating_sub(core.clock.now().saturating_since(began));
     match asked {
         Ok(()) => acquired(guard, &leases, left).await.map_err(|unfinished| unfinished.error),
@@ -43,49 +39,29 @@ pub(crate) async fn attempt(
 
 /// Does the same as [`attempt`] for a caller that has a guard already, which releases the leases when it is dropped. If this fails,
 /// some nodes may have granted leases.
-pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration, shuffle: bool) -> Result<(), Error> {
+pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(), Error> {
     let (core, config) = (&leases.core, &leases.config);
     let timeout = config.request_timeout.as_duration().min(at_most);
-    let mut voters: Vec<usize> = (0..core.quorum.nodes()).collect();
-    if shuffle {
-        voters.shuffle(&mut rand::rng());
-    }
-    let mut count = Count::new(Operation::Lock, &core.nodes, core.quorum, &voters);
     let (number, sent) = leases.acquire();
-    let question = |node: Arc<dyn Node>| -> NodeRequest<Vote> {
+    let answers = core.ask(RequestKind::Acquire, core.everyone(), timeout, |node| {
         let leases = Arc::clone(leases);
-        Box::pin(async move {
+        async move {
             let acquired = node.acquire(&leases.config.claim).await?;
-            // SAFETY RULE (protocol §10): the client asks for the uptime after the grant. If the node restarts in
-            // between, the uptime counts from that restart.
-            let uptime = match acquired {
-                Acquired::Granted(_) if leases.config.restart_guard => {
-                    node.uptime(&leases.config.claim.name).await.unwrap_or(Uptime::Unknown)
-                }
-                Acquired::Granted(_) | Acquired::Taken(_) => Uptime::Unbroken,
-            };
-            Ok((acquired, uptime))
-        })
-    };
-    let fan_out = FanOut::open(&core.nodes, &core.clock, RequestKind::Acquire, voters, timeout, question);
-    let mut asking = Asking { leases: Arc::clone(leases), number, fan_out: Some(fan_out), is_reached: false };
-    while !count.is_decided(asking.outstanding(), config.wait_for_all) {
-        let Some(answer) = asking.next().await else { break };
-        count.add(answer);
-    }
-    asking.is_reached = count.verdict() == Verdict::Reached;
-    asking.hear_the_returned();
-    drop(asking);
-
-    let name = || config.claim.name.clone();
-    match count.into_error(name()) {
-        Some(error) => Err(error),
-        None if leases.is_valid() => Ok(()),
-        None => {
-            let took = core.clock.now().saturating_since(sent);
-            Err(Error::ValidityExhausted { name: name(), took })
+            let is_asked = matches!(acquired, Acquired::Granted(_)) && leases.config.restart_guard;
+            Ok((acquired, uptime_if(is_asked, &*node, &leases.config.claim.name).await))
         }
+    });
+    let shared = Arc::clone(leases);
+    let hear = move |index, returned| heard(&shared, index, number, returned);
+    let mut asking = Asking { leases, ballot: None };
+    let ballot = asking.ballot.insert(answers.ballot(Operation::Lock, hear));
+    ballot.decide(!config.wait_for_all).await;
+    ballot.result(&config.claim.name)?;
+    if leases.is_valid() {
+        return Ok(());
     }
+    let took = core.clock.now().saturating_since(sent);
+    Err(Error::ValidityExhausted { name: config.claim.name.clone(), took })
 }
 
 /// The client acquired the lock but cannot return it to the caller.
@@ -124,56 +100,17 @@ pub(crate) async fn acquired(
 /// A node's answer, and how long it has remembered its leases. That is asked only after a grant, and with the restart guard.
 type Vote = (Acquired, Uptime);
 
-/// The nodes that the client asks. When this is dropped, a background task waits for the missing answers. If the guard is released by
-/// then, the task releases the leases that were granted late.
-struct Asking {
-    leases: Arc<LeaseSet>,
-    number: RequestNumber,
-    /// True if a majority has granted the lease.
-    is_reached: bool,
-    /// `None` once the background task has it.
-    fan_out: Option<FanOut<Vote>>,
+/// Leaves the missing answers to the background when it is dropped, also if the caller cancels.
+struct Asking<'a, H: Hear<Vote>> {
+    leases: &'a Arc<LeaseSet>,
+    ballot: Option<Ballot<Vote, H>>,
 }
 
-impl Asking {
-    fn outstanding(&self) -> usize {
-        self.fan_out.as_ref().map_or(0, FanOut::outstanding)
-    }
-
-    async fn next(&mut self) -> Option<Result<(), NodeError>> {
-        let (index, returned) = self.fan_out.as_mut()?.next().await?;
-        Some(heard(&self.leases, index, self.number, returned))
-    }
-
-    /// Records the answers that have arrived already.
-    fn hear_the_returned(&mut self) {
-        while let Some((index, returned)) = self.fan_out.as_mut().and_then(FanOut::next_returned) {
-            heard(&self.leases, index, self.number, returned).ok();
-        }
-    }
-}
-
-impl Drop for Asking {
+impl<H: Hear<Vote>> Drop for Asking<'_, H> {
     fn drop(&mut self) {
-        let Some(mut fan_out) = self.fan_out.take().filter(|fan_out| fan_out.outstanding() > 0) else {
-            return;
-        };
-        let (leases, number) = (Arc::clone(&self.leases), self.number);
-        let core = Arc::clone(&leases.core);
-        let rest = async move {
-            let mut is_late = false;
-            while let Some((index, returned)) = fan_out.next().await {
-                heard(&leases, index, number, returned).ok();
-                is_late |= leases.is_granted_on(index);
-            }
-            if is_late && leases.is_released() {
-                leases.retry_release().await;
-            }
-        };
-        // The task may start later if the client has a majority and needs no fence.
-        match self.is_reached && !self.leases.is_to_be_fenced() {
-            true => core.tasks.run_soon(&core.clock, rest),
-            false => core.tasks.run(rest),
+        if let Some(ballot) = self.ballot.take() {
+            let is_urgent = !ballot.is_reached() || self.leases.is_to_be_fenced();
+            self.leases.hear_late_grants(ballot, is_urgent);
         }
     }
 }

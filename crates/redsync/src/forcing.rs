@@ -131,7 +131,7 @@ impl Mutex {
                 .redsync()
                 .ask_all(move |node| {
                     let claim = claim.clone();
-                    Box::pin(async move { node.extend(&claim, IfFree::Leave).await })
+                    async move { node.extend(&claim, IfFree::Leave).await }
                 })
                 .await;
         }

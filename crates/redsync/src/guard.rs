@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
+use crate::clock::until;
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::fenced::MaybeFence;
@@ -52,19 +53,10 @@ impl Guard {
     /// Takes back what a failed attempt was granted. Returns when that is done, or after the time that is left and a short
     /// grace. Nodes that do not hang need no longer; for the others, the background goes on.
     pub(crate) async fn give_back(mut self, at_most: Duration) {
-        let clock = Arc::clone(&self.leases.core.clock);
-        if at_most == Duration::MAX {
-            self.leases.undo().await;
-        } else {
-            let end = clock.now() + at_most.max(RELEASE_GRACE);
-            tokio::select! {
-                biased;
-                () = self.leases.undo() => {}
-                // Dropped, it goes on in the background.
-                () = clock.sleep_until(end) => return,
-            }
-        }
-        self.releases_on_drop = false;
+        let clock = &*self.leases.core.clock;
+        let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
+        // Boxed, to keep the future small for callers that get the lock.
+        self.releases_on_drop = Box::pin(until(clock, end, self.leases.undo())).await.is_none();
     }
 
     /// When the client began to ask for the lock.

@@ -81,6 +81,7 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod ask;
 mod attempt;
 #[cfg(test)]
 mod auto_traits;
@@ -91,7 +92,6 @@ pub mod clock;
 mod election;
 mod error;
 mod events;
-mod fan_out;
 mod fence_check;
 mod fenced;
 mod forcing;
@@ -107,6 +107,7 @@ mod leases;
 mod listing;
 mod lock_all;
 mod lost;
+mod mark;
 mod mutex;
 pub mod node;
 mod node_identities;

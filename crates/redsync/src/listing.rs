@@ -4,16 +4,13 @@
 //! holder, the client looks at that lock again by its name.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
 use crate::clock::Clock;
 use crate::error::{Error, NodeError};
-use crate::events::RequestKind;
-use crate::fan_out::{FanOut, NodeRequest};
 use crate::inspection::LockState;
-use crate::node::{Holder, Listed, Look, Node, NodeFault, Remedy, Search};
+use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
 use crate::protocol::{Fence, LockName, Quorum};
 use crate::redsync::Redsync;
 
@@ -141,15 +138,8 @@ impl Redsync {
             return;
         }
         for name in votes.unclear(SECOND_LOOKS) {
-            let asked = name.clone();
-            let question = move |node: Arc<dyn Node>| -> NodeRequest<Look> {
-                let name = asked.clone();
-                Box::pin(async move { node.inspect(&name).await })
-            };
-            let (core, voters) = (&self.core, votes.answered.iter().copied());
-            let mut fan_out =
-                FanOut::open(&core.nodes, &core.clock, RequestKind::Look, voters, Self::LOOK, question);
-            while let Some((index, answer)) = fan_out.next().await {
+            let mut answers = self.core.look(&name, votes.answered.iter().copied(), Self::LOOK);
+            while let Some((index, answer)) = answers.next().await {
                 // If the node fails now, its earlier answer counts.
                 let Ok(look) = answer else { continue };
                 if let Some(on_nodes) = votes.by_name.get_mut(&name) {

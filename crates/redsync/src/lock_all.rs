@@ -201,7 +201,7 @@ impl Call {
             let span = tracing::debug_span!("lock", lock = %settings.name);
             let asking = async move {
                 let config = settings.config(core.clock.wall_micros(), || ticket)?;
-                attempt(core, config, at_most, settings.shuffle_nodes).await
+                attempt(core, config, at_most).await
             };
             asking.instrument(span)
         });

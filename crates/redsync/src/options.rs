@@ -44,7 +44,6 @@ pub struct LockOptions {
     pub(crate) owner: Option<String>,
     pub(crate) payload: Option<String>,
     pub(crate) wait_for_all: bool,
-    pub(crate) shuffle_nodes: bool,
     pub(crate) leaves_lost_leases: bool,
     pub(crate) keeps_by_hand: bool,
     pub(crate) max_hold: Option<Duration>,
@@ -125,7 +124,6 @@ impl LockOptions {
             payload,
             token_fn: self.token_fn.clone(),
             wait_for_all: self.wait_for_all,
-            shuffle_nodes: self.shuffle_nodes,
             repair_on_extend: !self.leaves_lost_leases,
             renew: !self.keeps_by_hand,
             max_hold: self.max_hold,
@@ -211,7 +209,6 @@ pub(crate) struct Settings {
     payload: Option<Payload>,
     token_fn: Option<TokenFn>,
     wait_for_all: bool,
-    pub(crate) shuffle_nodes: bool,
     repair_on_extend: bool,
     renew: bool,
     max_hold: Option<Duration>,
@@ -572,13 +569,10 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether each attempt asks the nodes in a new random order. Default: off. All nodes are asked at once, so this
-            /// changes only which node is asked first.
-            ///
-            /// Go's redsync: `WithShufflePools`.
+            /// Does nothing, because the client asks all nodes at once. Go's redsync: `WithShufflePools`.
+            #[doc(hidden)]
             #[must_use]
-            pub fn shuffle_nodes(mut self, shuffle: bool) -> Self {
-                self $(.$options)* .shuffle_nodes = shuffle;
+            pub fn shuffle_nodes(self, _shuffle: bool) -> Self {
                 self
             }
 

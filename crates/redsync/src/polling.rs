@@ -22,7 +22,7 @@ pub(crate) async fn try_once(
 ) -> Result<Guard, Error> {
     let ticket = || core.tickets.draw(&core.clock, core.clock.now());
     let config = settings.config(core.clock.wall_micros(), ticket)?;
-    attempt(core, config, at_most, settings.shuffle_nodes).await
+    attempt(core, config, at_most).await
 }
 
 /// Tries to acquire the lock until it succeeds, until `end`, or until the tries that `settings` allow are over. Pauses for

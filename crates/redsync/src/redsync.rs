@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock};
+use crate::ask::Returned;
+use crate::clock::{Clock, SystemClock, until};
 use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
-use crate::fan_out::{FanOut, NodeRequest, Nodes, Returned};
 use crate::guard::Guard;
 use crate::identity::this_process;
 use crate::inspection::{HealthWarning, Inspection, NodeReport};
@@ -16,7 +16,7 @@ use crate::lease::Lease;
 use crate::leases::Core;
 use crate::lock_all::LockAll;
 use crate::mutex::Mutex;
-use crate::node::{self, ClientId, IntoNodes, Look, Node, Uptime};
+use crate::node::{self, ClientId, IntoNodes, Look, Node, NodeFault, Uptime};
 use crate::node_identities::{Identities, Voter};
 use crate::options::Defaults;
 use crate::protocol::{Expiry, LockName, OwnerLabel, Quorum};
@@ -175,10 +175,10 @@ impl Redsync {
         let answers = self
             .ask_all(move |node| {
                 let name = name.clone();
-                Box::pin(async move {
+                async move {
                     let looked = node.inspect(&name).await?;
                     Ok((looked, node.uptime(&name).await.unwrap_or(Uptime::Unknown)))
-                })
+                }
             })
             .await;
         let reports = self.core.nodes.iter().zip(answers);
@@ -235,37 +235,24 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn check_nodes(&self) -> Result<(), Error> {
         let began = self.core.enter()?;
-        let Some(identities) = &self.core.identities else { return self.check_only_node().await };
-        identities.suspend_unknown();
-        let mut fan_out = self.fan_out(|node| Box::pin(async move { node.identity().await }));
-        let (mut known, mut errors) = (0, Vec::new());
-        let (majority, clock) = (self.core.quorum.majority(), &self.core.clock);
-        let mut end = None;
-        loop {
-            let answer = if known < majority {
-                fan_out.next().await
-            } else {
-                let now = clock.now();
+        let (core, majority) = (&self.core, self.core.quorum.majority());
+        core.identities.iter().for_each(|identities| identities.suspend_unknown());
+        let identify = |node: Arc<dyn Node>| async move { node.identity().await };
+        let mut asked = core.ask(RequestKind::Look, core.everyone(), Self::LOOK, identify);
+        let (mut known, mut errors, mut end) = (0, Vec::new(), None);
+        while let Some((index, answer)) = until(&*core.clock, end, asked.next()).await.flatten() {
+            let Ok(identity) = answer.map_err(|error| errors.push(error)) else { continue };
+            if let Some(identities) = &core.identities
+                && let Some(other) = identities.set_identity(index, identity)
+            {
+                let (first, second) = (identities.name(index.min(other)), identities.name(index.max(other)));
+                return Err(Error::DuplicateNode { first, second });
+            }
+            known += 1;
+            if known == majority {
+                let now = core.clock.now();
                 let moment = now.saturating_since(began).saturating_mul(Self::IDENTIFY_GRACE_FACTOR);
-                let end = *end
-                    .get_or_insert(now + moment.clamp(Self::IDENTIFY_GRACE_LEAST, Self::IDENTIFY_GRACE_MOST));
-                tokio::select! {
-                    biased;
-                    answer = fan_out.next() => answer,
-                    () = clock.sleep_until(end) => None,
-                }
-            };
-            match answer {
-                None => break,
-                Some((_, Err(error))) => errors.push(error),
-                Some((index, Ok(identity))) => {
-                    if let Some(other) = identities.set_identity(index, identity) {
-                        let (first, second) =
-                            (identities.name(index.min(other)), identities.name(index.max(other)));
-                        return Err(Error::DuplicateNode { first, second });
-                    }
-                    known += 1;
-                }
+                end = Some(now + moment.clamp(Self::IDENTIFY_GRACE_LEAST, Self::IDENTIFY_GRACE_MOST));
             }
         }
         if known < majority {
@@ -273,17 +260,6 @@ impl Redsync {
             return Err(Error::NoQuorum { name: None, operation: Operation::Connect, total, nodes: errors });
         }
         Ok(())
-    }
-
-    async fn check_only_node(&self) -> Result<(), Error> {
-        let mut fan_out = self.fan_out(|node| Box::pin(async move { node.identity().await }));
-        match fan_out.next().await {
-            Some((_, Err(error))) => {
-                let (name, operation, nodes) = (None, Operation::Connect, vec![error]);
-                Err(Error::NoQuorum { name, operation, total: 1, nodes })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys forgets leases.
@@ -300,7 +276,7 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
         self.core.enter()?;
-        let answers = self.ask_all(|node| Box::pin(async move { node.health_warnings().await })).await;
+        let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
         let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
             let named = move |warning| HealthWarning { node: node.to_string(), warning };
             answer.unwrap_or_default().into_iter().map(named)
@@ -318,11 +294,7 @@ impl Redsync {
     /// May be dropped at any point. The work goes on as long as the runtime does.
     pub async fn drain(&self, within: Duration) -> bool {
         let end = self.core.clock.now() + within;
-        tokio::select! {
-            biased;
-            () = self.core.tasks.drain() => true,
-            () = self.core.clock.sleep_until(end) => false,
-        }
+        until(&*self.core.clock, Some(end), self.core.tasks.drain()).await.is_some()
     }
 
     /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes when all dropped guards
@@ -346,11 +318,7 @@ impl Redsync {
             self.core.keeper.drain().await;
             self.core.tasks.drain().await;
         };
-        tokio::select! {
-            biased;
-            () = done => true,
-            () = self.core.clock.sleep_until(end) => false,
-        }
+        until(&*self.core.clock, Some(end), done).await.is_some()
     }
 
     /// Moves all background work to `runtime`.
@@ -360,22 +328,17 @@ impl Redsync {
     }
 
     /// Asks every node. The answers are in the order of the nodes.
-    pub(crate) async fn ask_all<T>(
+    pub(crate) async fn ask_all<T, F: Future<Output = Result<T, NodeFault>> + Send + 'static>(
         &self,
-        question: impl Fn(Arc<dyn Node>) -> NodeRequest<T>,
+        question: impl Fn(Arc<dyn Node>) -> F,
     ) -> Vec<Returned<T>> {
-        let mut fan_out = self.fan_out(question);
+        let mut asked = self.core.ask(RequestKind::Look, self.core.everyone(), Self::LOOK, question);
         let mut answers: Vec<(usize, Returned<T>)> = Vec::with_capacity(self.core.quorum.nodes());
-        while let Some(answer) = fan_out.next().await {
+        while let Some(answer) = asked.next().await {
             answers.push(answer);
         }
         answers.sort_by_key(|(index, _)| *index);
         answers.into_iter().map(|(_, answer)| answer).collect()
-    }
-
-    fn fan_out<T>(&self, question: impl Fn(Arc<dyn Node>) -> NodeRequest<T>) -> FanOut<T> {
-        let everyone = 0..self.core.quorum.nodes();
-        FanOut::open(&self.core.nodes, &self.core.clock, RequestKind::Look, everyone, Self::LOOK, question)
     }
 }
 
@@ -516,7 +479,7 @@ impl Builder {
                 *node = Arc::new(Voter::new(Arc::clone(node), index, Arc::clone(identities)));
             }
         }
-        let (nodes, clock, tasks): (Nodes, _, _) = (nodes.into(), self.clock, TaskTracker::new());
+        let (nodes, clock, tasks) = (nodes.into_boxed_slice(), self.clock, TaskTracker::new());
         let keeper = Keeper::new(Arc::clone(&clock));
         let may_fail_over = nodes.iter().any(|node| node.may_fail_over());
         let max_expiry = self.max_expiry.or(may_fail_over.then_some(Self::DEFAULT_MAX_EXPIRY));

@@ -7,8 +7,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::events::RequestKind;
-use crate::fan_out::FanOut;
 use crate::leases::LeaseSet;
 use crate::protocol::{InvalidOption, LockName};
 
@@ -53,12 +51,7 @@ pub(crate) async fn release_requested(leases: Arc<LeaseSet>) -> ReleaseRequest {
         return pending().await;
     };
     while leases.is_valid() {
-        let nodes = 0..core.nodes.len();
-        let mut looking =
-            FanOut::open(&core.nodes, &core.clock, RequestKind::Look, nodes, INTERVAL, |node| {
-                let name = name.clone();
-                Box::pin(async move { node.inspect(&name).await })
-            });
+        let mut looking = core.look(&name, core.everyone(), INTERVAL);
         while let Some((_, answer)) = looking.next().await {
             if let Some(asks) = answer.ok().and_then(|look| look.holder) {
                 return ReleaseRequest { by: asks.to_string(), reason: asks.payload().map(str::to_owned) };

@@ -1,12 +1,13 @@
 //! One caller's wait for a lock, from the first request until the caller holds the lock.
 
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use crate::attempt::{Unfinished, acquired, ask};
+use crate::clock::until;
 use crate::error::{Error, ErrorKind};
 use crate::events;
 use crate::guard::Guard;
@@ -106,7 +107,7 @@ impl Wait<'_> {
         let guard = Guard::new(Arc::clone(&leases));
         let mut refusal = None;
         if !self.has_asked && !self.waiters.is_contended(&self.settings.name, || core.clock.now()) {
-            match ask(&leases, self.time_left(), self.settings.shuffle_nodes).await {
+            match ask(&leases, self.time_left()).await {
                 Ok(()) => {
                     return match acquired(guard, &leases, self.time_left()).await {
                         Ok(guard) => Ok(Some(guard)),
@@ -158,17 +159,7 @@ impl Wait<'_> {
                         Ok(guard) => guard,
                         Err(unfinished) => return self.unfinished(unfinished).await,
                     };
-                    let time_is_up = async {
-                        match self.end {
-                            Some(end) => core.clock.sleep_until(end).await,
-                            None => pending().await,
-                        }
-                    };
-                    tokio::select! {
-                        biased;
-                        () = leases.top_up() => {}
-                        () = time_is_up => {}
-                    }
+                    until(&*core.clock, self.end, leases.top_up()).await;
                     return Ok(Some(guard));
                 }
                 next @ (NextMove::StartOver | NextMove::ReplaceToken) => {
@@ -318,10 +309,7 @@ impl Drop for FirstRequests {
                 }
             };
             // If the client needs these answers for the fence, it handles them at once.
-            match self.leases.is_to_be_fenced() {
-                true => core.tasks.run(rest),
-                false => core.tasks.run_soon(&core.clock, rest),
-            }
+            core.finish(self.leases.is_to_be_fenced(), rest);
         }
     }
 }

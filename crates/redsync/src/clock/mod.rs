@@ -21,7 +21,7 @@ mod system;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, pending};
 use std::pin::Pin;
 use std::task::Waker;
 
@@ -49,6 +49,21 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Completes when [`now`](Clock::now) is at or past `deadline`, and never before. If the deadline passes while the machine is
     /// suspended, the sleep completes as soon as the machine resumes.
     fn sleep_until(&self, deadline: Instant) -> Sleep;
+}
+
+/// Runs `work` until `end`, if there is one. `None` if the time is over first.
+pub(crate) async fn until<W: Future>(clock: &dyn Clock, end: Option<Instant>, work: W) -> Option<W::Output> {
+    let over = async {
+        match end {
+            Some(end) => clock.sleep_until(end).await,
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        output = work => Some(output),
+        () = over => None,
+    }
 }
 
 /// The tasks that sleep on a clock, in the order of their deadlines.

@@ -1,17 +1,16 @@
 //! Extending leases, and adopting those of another process.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{LeaseSet, RequestNumber, Standing};
-use crate::clock::Sleep;
+use crate::ask::{Answers, Ballot, Hear, Returned, uptime_if};
+use crate::clock::until;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::fan_out::{Count, FanOut, Returned};
-use crate::node::{Claim, Extended, IfFree, Uptime};
+use crate::node::{Claim, Extended, IfFree};
 use crate::options::AttemptConfig;
-use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Verdict, Withheld};
+use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld};
 
 impl LeaseSet {
     /// Extends the leases to `expiry` from now on. Succeeds if a majority does so. Releases nothing if not.
@@ -67,10 +66,7 @@ impl LeaseSet {
         let Some(quarantine) = self.config.quarantine() else { return Ok(()) };
         let (mut votes, mut withheld) = (0, Vec::new());
         for (_, node) in self.core.nodes.iter().enumerate().filter(|(index, _)| self.is_granted_on(*index)) {
-            let uptime = match node.may_fail_over() {
-                true => node.uptime(&self.config.claim.name).await.unwrap_or(Uptime::Unknown),
-                false => Uptime::Unbroken,
-            };
+            let uptime = uptime_if(node.may_fail_over(), &**node, &self.config.claim.name).await;
             match quarantine.vote(uptime, self.core.clock.now().saturating_since(sent)) {
                 Ok(()) => votes += 1,
                 Err(Withheld { wait }) => withheld.push(NodeError::Withheld { node: node.to_string(), wait }),
@@ -107,49 +103,20 @@ impl LeaseSet {
         let now = self.core.clock.now();
         let (number, voters) = self.state().extend(IfFree::Leave, config.term(), now);
         async move {
-            let mut count = Count::new(Operation::Extend, &self.core.nodes, self.core.quorum, &voters);
-            let wait_for_all = config.wait_for_all;
-            let mut fan_out = self.send_extend(voters, &config, IfFree::Leave);
-            let mut over: Option<Sleep> = None;
-            loop {
-                let outstanding = fan_out.outstanding();
-                // A caller whose lock is already lost waits only until the reason is certain.
-                let is_decided =
-                    count.is_decided(outstanding, wait_for_all && self.standing() != Standing::Lost);
-                if is_decided && (outstanding == 0 || count.verdict() != Verdict::Reached || is_enough()) {
-                    break;
-                }
-                if let Some(patience) = patience.filter(|_| is_decided && over.is_none()) {
-                    over = Some(self.core.clock.sleep_until(self.core.clock.now() + patience));
-                }
-                let over = async {
-                    match &mut over {
-                        Some(over) => over.await,
-                        None => pending().await,
-                    }
-                };
-                let next = tokio::select! {
-                    biased;
-                    next = fan_out.next() => next,
-                    () = over => None,
-                };
-                let Some((index, returned)) = next else { break };
-                count.add(self.extended(index, number, returned));
+            let (clock, wait_for_all) = (&self.core.clock, config.wait_for_all);
+            let mut ballot = self.extension(number, voters, &config, IfFree::Leave);
+            // A caller whose lock is already lost waits only until the reason is certain.
+            while !ballot.is_decided(!wait_for_all || self.standing() == Standing::Lost) {
+                ballot.next().await;
             }
-            if fan_out.outstanding() > 0 {
-                let leases = Arc::clone(self);
-                self.core.tasks.run_soon(&self.core.clock, async move {
-                    let mut is_late = false;
-                    while let Some((index, returned)) = fan_out.next().await {
-                        is_late |= leases.extended(index, number, returned).is_ok();
-                    }
-                    if is_late && leases.is_released() {
-                        leases.retry_release().await;
-                    }
-                });
+            if ballot.is_reached() {
+                let more = async { while !is_enough() && ballot.next().await.is_some() {} };
+                until(&**clock, patience.map(|patience| clock.now() + patience), more).await;
             }
-            let extended = match count.into_error(self.name()) {
-                None if self.is_valid() => {
+            let result = ballot.result(&config.claim.name);
+            self.hear_late_grants(ballot, false);
+            let extended = match result {
+                Ok(()) if self.is_valid() => {
                     if self.is_to_be_repaired() {
                         match wait_for_all {
                             true => Arc::clone(self).repair(config).await,
@@ -158,8 +125,8 @@ impl LeaseSet {
                     }
                     Ok(())
                 }
-                None => Err(Error::Lost(self.lost())),
-                Some(error) => Err(error),
+                Ok(()) => Err(Error::Lost(self.lost())),
+                Err(error) => Err(error),
             };
             self.note(&extended);
             extended
@@ -176,11 +143,8 @@ impl LeaseSet {
         }
         let now = self.core.clock.now();
         let (number, voters) = self.state().extend(IfFree::Retake, config.term(), now);
-        let mut fan_out = self.send_extend(voters, &config, IfFree::Retake);
-        while let Some((index, returned)) = fan_out.next().await {
-            // A node that does not grant the lease again changes nothing.
-            let _ = self.extended(index, number, returned);
-        }
+        // A node that does not grant the lease again changes nothing.
+        self.extension(number, voters, &config, IfFree::Retake).finish().await;
         if self.is_released() {
             self.retry_release().await;
         }
@@ -193,28 +157,41 @@ impl LeaseSet {
         is_wanted && !self.is_to_be_fenced() && !self.state().is_granted_everywhere()
     }
 
+    /// Prepares request `number` to extend the leases, and records its answers.
+    fn extension(
+        self: &Arc<Self>,
+        number: RequestNumber,
+        voters: Vec<usize>,
+        config: &AttemptConfig,
+        if_free: IfFree,
+    ) -> Ballot<Extended, impl Hear<Extended> + use<>> {
+        let leases = Arc::clone(self);
+        let hear = move |index, returned| leases.extended(index, number, returned);
+        self.send_extend(voters, config, if_free).ballot(Operation::Extend, hear)
+    }
+
     /// Prepares a request to `voters` to extend their leases, and the leases beside them, if there are any.
     pub(super) fn send_extend(
         &self,
         voters: Vec<usize>,
         config: &AttemptConfig,
         if_free: IfFree,
-    ) -> FanOut<Extended> {
+    ) -> Answers<Extended> {
         let (timeout, mut claim) = (config.request_timeout.as_duration(), config.claim.clone());
         if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
             // The nodes have agreed on it.
             proposal.fence = fence;
         }
         let beside = self.config.beside.clone().map(|beside| Claim { expiry: claim.expiry, ..beside });
-        FanOut::open(&self.core.nodes, &self.core.clock, RequestKind::Extend, voters, timeout, move |node| {
+        self.core.ask(RequestKind::Extend, voters, timeout, move |node| {
             let (claim, beside) = (claim.clone(), beside.clone());
-            Box::pin(async move {
+            async move {
                 match beside {
                     None => node.extend(&claim, if_free).await,
                     // Never shortens that lease, which others may have prolonged for longer.
                     Some(beside) => tokio::join!(node.extend(&claim, if_free), node.acquire(&beside)).0,
                 }
-            })
+            }
         })
     }
 
@@ -227,19 +204,22 @@ impl LeaseSet {
         let extended = returned.inspect_err(|error| self.failed(index, number, error))?;
         let (end, now) = (self.valid_until(), self.core.clock.now());
         self.state().extended(index, number, &extended, now);
-        let denial = match extended {
-            Extended::Extended(_) => return Ok(()),
-            Extended::Retaken => {
-                events::retaken(&self.config.claim.name, &*self.core.nodes[index]);
-                return Ok(());
-            }
-            Extended::NotHeld => NodeError::NotHeld { node: self.node_name(index) },
-            Extended::HeldByAnother(holder) => NodeError::Taken { node: self.node_name(index), holder },
-        };
+        if matches!(extended, Extended::Retaken) {
+            events::retaken(&self.config.claim.name, &*self.core.nodes[index]);
+        }
+        let Err(denial) = self.vote_of(index, extended) else { return Ok(()) };
         // The guard may be lost already, whatever the other nodes answer.
         if self.valid_until() < end {
             self.end_comes_nearer(&denial);
         }
         Err(denial)
+    }
+
+    pub(super) fn vote_of(&self, index: usize, extended: Extended) -> Result<(), NodeError> {
+        match extended {
+            Extended::Extended(_) | Extended::Retaken => Ok(()),
+            Extended::NotHeld => Err(NodeError::NotHeld { node: self.node_name(index) }),
+            Extended::HeldByAnother(holder) => Err(NodeError::Taken { node: self.node_name(index), holder }),
+        }
     }
 }

@@ -17,6 +17,7 @@ mod places;
 mod release;
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -26,9 +27,8 @@ use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::error::{Error, NodeError};
 use crate::events;
-use crate::fan_out::Nodes;
 use crate::lost::Signals;
-use crate::node::{ClientId, Uptime};
+use crate::node::{ClientId, Node, Uptime};
 use crate::node_identities::Identities;
 use crate::options::{AttemptConfig, Defaults};
 use crate::protocol::leases::{LeaseTerm, Leases};
@@ -39,7 +39,8 @@ use crate::service::{Deadline, Keeper, TaskTracker, Tickets};
 /// What all locks of one [`Redsync`](crate::Redsync) share.
 #[derive(Debug)]
 pub(crate) struct Core {
-    pub(crate) nodes: Nodes,
+    /// In the order of the configuration.
+    pub(crate) nodes: Box<[Arc<dyn Node>]>,
     /// Which server each node is, if there are several nodes.
     pub(crate) identities: Option<Arc<Identities>>,
     pub(crate) quorum: Quorum,
@@ -72,6 +73,19 @@ impl Core {
                 reason: "redsync works inside a tokio runtime; without one, use redsync::blocking".into(),
             }),
         }
+    }
+
+    /// Runs the `rest` of a call in the background. Unless it `is_urgent`, it starts a moment later, together with others.
+    pub(crate) fn finish(&self, is_urgent: bool, rest: impl Future<Output = ()> + Send + 'static) {
+        match is_urgent {
+            true => self.tasks.run(rest),
+            false => self.tasks.run_soon(&self.clock, rest),
+        }
+    }
+
+    /// The indexes of all nodes.
+    pub(crate) fn everyone(&self) -> Range<usize> {
+        0..self.nodes.len()
     }
 
     /// Makes sure that a task renews the guards, if there is a runtime.

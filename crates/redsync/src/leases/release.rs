@@ -5,42 +5,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{LeaseSet, Standing};
+use crate::ask::{Answers, Ballot, Hear, Returned};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::fan_out::{Count, FanOut, NodeRequest, Returned};
-use crate::node::{Extended, IfFree, Node, Released};
-use crate::protocol::{Expiry, Instant, Verdict};
+use crate::node::{Extended, IfFree, Released};
+use crate::protocol::{Expiry, Instant};
 
 impl LeaseSet {
     /// Releases the token on every node that may have it. Fails unless a majority confirms the release.
     /// Unless `wait_for_all` is set, a background task waits for answers that cannot change the result.
     pub(crate) async fn release(self: &Arc<Self>) -> Result<(), Error> {
         let now = self.core.enter()?;
-        let mut release = Release::begin(self, false, now);
-        let mut count = Count::new(Operation::Unlock, &self.core.nodes, self.core.quorum, &release.asked);
-        while !count.is_decided(release.outstanding(), self.config.wait_for_all) {
-            let Some(released) = release.next().await else { break };
-            count.add(released);
-        }
-        release.hear_the_returned();
+        let mut ballot = self.ask_to_release(false, now);
+        ballot.decide(!self.config.wait_for_all).await;
+        let result = ballot.result(&self.config.claim.name);
         if self.state().is_open() {
             let leases = Arc::clone(self);
-            let rest = async move {
-                release.finish().await;
+            self.core.finish(result.is_err(), async move {
+                while ballot.next().await.is_some() {}
                 leases.retry_release().await;
-            };
-            match count.verdict() {
-                Verdict::Reached => self.core.tasks.run_soon(&self.core.clock, rest),
-                Verdict::Open | Verdict::OutOfReach => self.core.tasks.run(rest),
-            }
+            });
         }
-        count.into_error(self.name()).map_or(Ok(()), Err)
+        result
+    }
+
+    /// Hears the missing answers to a request for leases in the background. If the token is released by then, releases what the nodes
+    /// have granted late.
+    pub(crate) fn hear_late_grants<T: Send + 'static>(
+        self: &Arc<Self>,
+        mut ballot: Ballot<T, impl Hear<T>>,
+        is_urgent: bool,
+    ) {
+        if !ballot.is_open() {
+            return;
+        }
+        let leases = Arc::clone(self);
+        self.core.finish(is_urgent, async move {
+            let mut is_late = false;
+            while let Some(index) = ballot.next().await {
+                is_late |= leases.is_granted_on(index);
+            }
+            if is_late && leases.is_released() {
+                leases.retry_release().await;
+            }
+        });
     }
 
     /// Undoes a failed attempt: its leases would block other clients. Waits for the nodes that have certainly granted or queued the
     /// token. The others are released in the background.
     pub(crate) async fn undo(self: &Arc<Self>) {
-        Release::begin(self, true, self.core.clock.now()).finish().await;
+        self.ask_to_release(true, self.core.clock.now()).finish().await;
         self.abandon();
     }
 
@@ -63,8 +77,8 @@ impl LeaseSet {
             return;
         }
         let leases = Arc::clone(self);
-        self.release_in_background(move |count| {
-            let error = lost.or_else(|| count.into_error(leases.name()));
+        self.release_in_background(move |released| {
+            let error = lost.or(released.err());
             events::released(&leases.config.claim.name, error.as_ref().map_or(Ok(&()), Err));
         });
     }
@@ -105,7 +119,7 @@ impl LeaseSet {
 
     /// Calls `decided` once the outcome is certain. If nodes must be asked and there is no runtime, never calls
     /// `decided`.
-    fn release_in_background(self: &Arc<Self>, decided: impl FnOnce(Count) + Send + 'static) {
+    fn release_in_background(self: &Arc<Self>, decided: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let now = self.core.clock.now();
         let is_open = {
             let mut leases = self.state();
@@ -115,22 +129,22 @@ impl LeaseSet {
         self.end_keeping();
         if !is_open {
             self.expect_no_grants();
-            decided(Count::new(Operation::Unlock, &self.core.nodes, self.core.quorum, &[]));
+            let nodes = self.core.everyone().map(|index| NodeError::NotHeld { node: self.node_name(index) });
+            decided(Err(Error::AlreadyExpired {
+                name: self.name(),
+                operation: Operation::Unlock,
+                nodes: nodes.collect(),
+            }));
             return;
         }
         let mut unsent = Unsent { leases: Arc::clone(self), was_sent: false };
         // If there is no runtime, the task is dropped, and `Unsent` reports that.
         self.core.tasks.run(async move {
-            let core = Arc::clone(&unsent.leases.core);
-            let mut release = Release::begin(&unsent.leases, false, core.clock.now());
-            let mut count = Count::new(Operation::Unlock, &core.nodes, core.quorum, &release.asked);
-            while !count.is_decided(release.outstanding(), false) {
-                let Some(released) = release.next().await else { break };
-                count.add(released);
-            }
-            decided(count);
-            release.finish().await;
-            drop(release);
+            let leases = &unsent.leases;
+            let mut ballot = leases.ask_to_release(false, leases.core.clock.now());
+            ballot.decide(true).await;
+            decided(ballot.result(&leases.config.claim.name));
+            ballot.finish().await;
             unsent.was_sent = true;
             unsent.leases.retry_release().await;
         });
@@ -153,66 +167,45 @@ impl LeaseSet {
                 let horizon = self.state().horizon();
                 self.core.clock.sleep_until((self.core.clock.now() + pause).min(horizon)).await;
             }
-            let mut release = Release::begin(self, false, self.core.clock.now());
-            if release.outstanding() == 0 {
+            let release = self.ask_to_release(false, self.core.clock.now());
+            if !release.is_open() {
                 // No node has the token, or another task asks them.
                 return;
             }
-            release.finish().await;
+            // Boxed, to keep the future small for the many releases that need no second try.
+            Box::pin(release.finish()).await;
         }
+    }
+
+    /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a place for the token.
+    fn ask_to_release(
+        self: &Arc<Self>,
+        only_known: bool,
+        now: Instant,
+    ) -> Ballot<Released, impl Hear<Released> + use<>> {
+        let asked = self.state().release(only_known, now);
+        self.end_keeping();
+        let timeout = self.config.request_timeout.as_duration();
+        let answers = self.core.ask(RequestKind::Release, asked.iter().copied(), timeout, |node| {
+            let leases = Arc::clone(self);
+            async move {
+                let claim = &leases.config.claim;
+                node.release(&claim.name, &claim.token, leases.config.succession).await
+            }
+        });
+        let mut release = Release { leases: Arc::clone(self), asked };
+        answers.ballot(Operation::Unlock, move |index, returned| release.heard(index, returned))
     }
 }
 
 /// A release to several nodes. No other release is sent to them until they have answered, or this is dropped.
 struct Release {
     leases: Arc<LeaseSet>,
-    fan_out: FanOut<Released>,
     /// The nodes that have not answered.
     asked: Vec<usize>,
 }
 
 impl Release {
-    /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a place for the token.
-    fn begin(leases: &Arc<LeaseSet>, only_known: bool, now: Instant) -> Self {
-        let asked = leases.state().release(only_known, now);
-        leases.end_keeping();
-        let core = &leases.core;
-        let timeout = leases.config.request_timeout.as_duration();
-        let question = |node: Arc<dyn Node>| -> NodeRequest<Released> {
-            let leases = Arc::clone(leases);
-            Box::pin(async move {
-                let claim = &leases.config.claim;
-                node.release(&claim.name, &claim.token, leases.config.succession).await
-            })
-        };
-        let fan_out = FanOut::open(
-            &core.nodes,
-            &core.clock,
-            RequestKind::Release,
-            asked.iter().copied(),
-            timeout,
-            question,
-        );
-        Self { leases: Arc::clone(leases), fan_out, asked }
-    }
-
-    fn outstanding(&self) -> usize {
-        self.fan_out.outstanding()
-    }
-
-    /// Waits for the next answer, and records it.
-    async fn next(&mut self) -> Option<Result<(), NodeError>> {
-        let (index, returned) = self.fan_out.next().await?;
-        Some(self.heard(index, returned))
-    }
-
-    /// Records the answers that have arrived already.
-    fn hear_the_returned(&mut self) {
-        while let Some((index, returned)) = self.fan_out.next_returned() {
-            let _ = self.heard(index, returned);
-        }
-    }
-
     fn heard(&mut self, index: usize, returned: Returned<Released>) -> Result<(), NodeError> {
         self.asked.retain(|asked| *asked != index);
         let released = returned.inspect_err(|_| self.leases.state().release_lost(index))?;
@@ -226,10 +219,6 @@ impl Release {
                 Err(NodeError::Taken { node: self.leases.node_name(index), holder })
             }
         }
-    }
-
-    async fn finish(&mut self) {
-        while self.next().await.is_some() {}
     }
 }
 
@@ -266,33 +255,23 @@ impl Closing {
         // If there is no runtime, the task is dropped, and `Unsent` reports that.
         shared.tasks.run(async move {
             let (leases, core, mut unsent) = (&self.leases, &self.leases.core, unsent);
-            let mut fan_out = self.send();
-            let mut count = Count::new(Operation::Unlock, &core.nodes, core.quorum, &self.voters);
-            while !count.is_decided(fan_out.outstanding(), leases.config.wait_for_all) {
-                let Some((index, returned)) = fan_out.next().await else { break };
-                let closed = returned.and_then(|extended| match extended {
-                    Extended::Extended(_) | Extended::Retaken => Ok(()),
-                    Extended::NotHeld => Err(NodeError::NotHeld { node: leases.node_name(index) }),
-                    Extended::HeldByAnother(holder) => {
-                        Err(NodeError::Taken { node: leases.node_name(index), holder })
-                    }
-                });
-                count.add(closed);
-            }
-            decided(count.into_error(leases.name()).map_or(Ok(()), Err));
-            while fan_out.next().await.is_some() {}
+            let shared = Arc::clone(leases);
+            let hear = move |index, returned: Returned<_>| shared.vote_of(index, returned?);
+            let mut ballot = self.send().ballot(Operation::Unlock, hear);
+            ballot.decide(!leases.config.wait_for_all).await;
+            decided(ballot.result(&leases.config.claim.name));
+            ballot.finish().await;
             unsent.was_sent = true;
             if self.may_be_overtaken {
                 // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
                 core.clock.sleep_until(core.clock.now() + leases.config.request_timeout.as_duration()).await;
-                let mut fan_out = self.send();
-                while fan_out.next().await.is_some() {}
+                self.send().finish().await;
             }
         });
     }
 
     /// Sets the leases to the rest of the time.
-    fn send(&self) -> FanOut<Extended> {
+    fn send(&self) -> Answers<Extended> {
         let (leases, core) = (&self.leases, &self.leases.core);
         let rest = self.until.saturating_since(core.clock.now()) + ROUND_UP;
         let mut config = leases.config.clone();

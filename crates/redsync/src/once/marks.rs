@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::ask::uptime_if;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
-use crate::fan_out::{Count, FanOut, NodeRequest, Returned};
 use crate::leases::Core;
 use crate::mutex::Mutex;
 use crate::node::{Claim, Holder, Node, NodeFault, Succession, TimeLeft, Uptime};
 use crate::options::AttemptConfig;
-use crate::protocol::{Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, Token, Verdict};
+use crate::protocol::{Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, Token};
 
 /// The marks of one job.
 #[derive(Debug)]
@@ -69,11 +69,12 @@ impl Marks {
         loop {
             let (mut votes, mut errors, mut time) = (Vec::new(), Vec::new(), Duration::ZERO);
             let (job, period, is_guarded) = (self.job.clone(), self.period, self.config.restart_guard);
-            let mut fan_out = self.fan_out(RequestKind::Look, move |node| {
-                let job = job.clone();
-                Box::pin(async move { Seen::on(&*node, &job, period, is_guarded).await })
-            });
-            while let Some((index, returned)) = fan_out.next().await {
+            let mut answers =
+                self.core.ask(RequestKind::Look, self.core.everyone(), self.timeout(), |node| {
+                    let job = job.clone();
+                    async move { Seen::on(&*node, &job, period, is_guarded).await }
+                });
+            while let Some((index, returned)) = answers.next().await {
                 let Ok(seen) = returned.map_err(|error| errors.push(error)) else { continue };
                 let waited = came.map_or(Duration::ZERO, |came| self.core.clock.now().saturating_since(came));
                 let vote = period.vote(seen.run, waited, self.at_most_once);
@@ -94,7 +95,7 @@ impl Marks {
             match self.runs_if_unknown.filter(|_| votes.len() >= self.core.quorum.majority()) {
                 Some(true) => return Ok(Answer::Due(time)),
                 Some(false) => return Ok(Answer::Done(None)),
-                None => self.pause(self.no_quorum(errors), end).await?,
+                None => self.core.pause_after(self.no_quorum(errors), end).await?,
             }
         }
     }
@@ -107,11 +108,7 @@ impl Marks {
         // All callers renew one lease, so they have one token.
         let (name, token) = (self.period.call_of(&self.job)?, Token::from_text("@callers")?);
         let claim = Claim::new(name, token, Expiry::new(self.period.third())?);
-        let mut fan_out = self.fan_out(RequestKind::Acquire, move |node| {
-            let claim = claim.clone();
-            Box::pin(async move { node.acquire(&claim).await })
-        });
-        while fan_out.next().await.is_some() {}
+        self.core.mark(&claim, self.timeout()).finish().await;
         Ok(())
     }
 
@@ -122,49 +119,27 @@ impl Marks {
             let ago = self.core.clock.now().saturating_since(began);
             let (job, period, mut claim) = (self.job.clone(), self.period, self.config.claim.clone());
             claim.expiry = Expiry::new(period.mark_expiry(ago))?;
-            let mut fan_out = self.fan_out(RequestKind::Acquire, move |node| {
+            let answers = self.core.ask(RequestKind::Acquire, self.core.everyone(), self.timeout(), |node| {
                 let (job, claim) = (job.clone(), claim.clone());
-                Box::pin(async move { write_on(&*node, &job, period, claim, ago).await })
+                async move { write_on(&*node, &job, period, claim, ago).await }
             });
-            let everyone: Vec<usize> = (0..self.core.nodes.len()).collect();
-            let mut count = Count::new(Operation::Lock, &self.core.nodes, self.core.quorum, &everyone);
-            while count.verdict() != Verdict::Reached {
-                let Some((index, returned)) = fan_out.next().await else { break };
-                count.add(self.is_marked(index, returned));
-            }
-            let Some(error) = count.into_error(self.job.clone()) else {
-                // The other nodes get the mark, too.
-                let rest = async move { while fan_out.next().await.is_some() {} };
-                self.core.tasks.run_soon(&self.core.clock, rest);
-                return Ok(());
+            let core = Arc::clone(&self.core);
+            // SAFETY RULE (protocol §12): a mark does not count where another server may still answer in the node's place without it.
+            let hear = move |index: usize, returned| {
+                let wait = match returned? {
+                    Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
+                    Uptime::Contested(left) => Some(left),
+                    Uptime::Unknown => None,
+                };
+                Err(NodeError::Withheld { node: core.nodes[index].to_string(), wait })
             };
-            self.pause(error, end).await?;
+            let Err(error) = self.core.marked(&job, answers, hear).await else { return Ok(()) };
+            self.core.pause_after(error, end).await?;
         }
     }
 
-    /// SAFETY RULE (protocol §12): a mark does not count where another server may still answer in the node's place without it.
-    fn is_marked(&self, index: usize, returned: Returned<Uptime>) -> Result<(), NodeError> {
-        let wait = match returned? {
-            Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
-            Uptime::Contested(left) => Some(left),
-            Uptime::Unknown => None,
-        };
-        Err(NodeError::Withheld { node: self.node_name(index), wait })
-    }
-
-    /// Pauses before the next try. Fails with `error` if another try does not help, or would begin after `end`.
-    async fn pause(&self, error: Error, end: Instant) -> Result<(), Error> {
-        let next = self.core.clock.now() + error.wait_for_restarted().unwrap_or_default().max(PAUSE);
-        if error.remedy().is_some() || next > end || self.core.keeper.is_shut() {
-            return Err(error);
-        }
-        self.core.clock.sleep_until(next).await;
-        Ok(())
-    }
-
-    fn fan_out<T>(&self, what: RequestKind, question: impl Fn(Arc<dyn Node>) -> NodeRequest<T>) -> FanOut<T> {
-        let timeout = self.config.request_timeout.as_duration() * REQUESTS;
-        FanOut::open(&self.core.nodes, &self.core.clock, what, 0..self.core.nodes.len(), timeout, question)
+    fn timeout(&self) -> Duration {
+        self.config.request_timeout.as_duration() * REQUESTS
     }
 
     fn node_name(&self, index: usize) -> String {
@@ -213,10 +188,7 @@ impl Seen {
             marks.push((name, holder));
         }
         // SAFETY RULE (protocol §12): the client asks for the uptime after the marks. A restart in between then makes the uptime smaller.
-        let uptime = match is_guarded {
-            true => node.uptime(job).await.unwrap_or(Uptime::Unknown),
-            false => Uptime::Unbroken,
-        };
+        let uptime = uptime_if(is_guarded, node, job).await;
         let run = KnownRun { ago, is_called, uptime, present: period.since_its_start(micros) };
         Ok(Self { run, micros, marks })
     }
@@ -247,14 +219,8 @@ async fn write_on(
         claim.name = name.map_err(|error| NodeFault::refused("NAME", error.to_string()))?;
         node.acquire(&claim).await?;
     }
-    match node.may_fail_over() {
-        true => Ok(node.uptime(job).await.unwrap_or(Uptime::Unknown)),
-        false => Ok(Uptime::Unbroken),
-    }
+    Ok(uptime_if(node.may_fail_over(), node, job).await)
 }
 
 /// How many requests a node answers one after the other, each in the time for one.
 const REQUESTS: u32 = 6;
-
-/// The pause before the next try if too few nodes have answered.
-const PAUSE: Duration = Duration::from_millis(50);

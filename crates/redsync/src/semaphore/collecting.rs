@@ -16,8 +16,6 @@ use super::mark::Mark;
 use crate::attempt::attempt;
 use crate::caller::Caller;
 use crate::error::{Error, ErrorKind, Operation};
-use crate::events::RequestKind;
-use crate::fan_out::FanOut;
 use crate::guard::Guard;
 use crate::guards::{Guards, together};
 use crate::inspection::LockState;
@@ -349,7 +347,7 @@ impl Call {
     /// Asks for one lock, without waiting.
     async fn ask(&self, settings: Settings) -> Result<Guard, Error> {
         let config = settings.config(self.core.clock.wall_micros(), || self.ticket)?;
-        attempt(&self.core, config, self.time_left(), settings.shuffle_nodes).await
+        attempt(&self.core, config, self.time_left()).await
     }
 
     /// Waits for one lock in its queue.
@@ -366,20 +364,15 @@ impl Call {
 }
 
 /// Looks at a lock until the answers of a majority agree, or for `timeout`. True if no client holds it.
-async fn is_free(core: &Core, name: LockName, timeout: Duration) -> bool {
-    let everyone = 0..core.nodes.len();
-    let mut looking = FanOut::open(&core.nodes, &core.clock, RequestKind::Look, everyone, timeout, |node| {
-        let name = name.clone();
-        Box::pin(async move { node.inspect(&name).await })
-    });
+async fn is_free(core: &Arc<Core>, name: LockName, timeout: Duration) -> bool {
+    let mut looking = core.look(&name, core.everyone(), timeout);
     let (mut holders, mut state) = (Vec::new(), LockState::Unknown);
     while !matches!(state, LockState::Free | LockState::Held(_)) {
         let Some((_, answer)) = looking.next().await else { break };
         holders.extend(answer.ok().map(|look| look.holder));
         state = LockState::of(core.quorum, &holders.iter().map(Option::as_ref).collect::<Vec<_>>());
     }
-    // A request that is dropped counts against its connection.
-    core.tasks.run_soon(&core.clock, async move { while looking.next().await.is_some() {} });
+    core.finish(false, looking.finish());
     matches!(state, LockState::Free | LockState::Contended)
 }
 

@@ -6,13 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{Error, NodeError, Operation};
-use crate::events::RequestKind;
-use crate::fan_out::{Count, FanOut, NodeRequest};
+use crate::error::{Error, NodeError};
 use crate::leases::Core;
-use crate::node::{Acquired, Claim, Node, Proposal};
+use crate::node::{Acquired, Claim, Proposal};
 use crate::options::Settings;
-use crate::protocol::{Fence, Instant, InvalidOption, LockName, Slots, Verdict};
+use crate::protocol::{Fence, Instant, InvalidOption, LockName, Slots};
 
 /// The mark of one semaphore.
 pub(super) struct Mark {
@@ -30,7 +28,7 @@ impl Mark {
     pub(super) fn of(settings: &Settings, slots: Slots) -> Result<Self, InvalidOption> {
         let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
-        // No one needs its fence. But a request for a fence takes one round trip, also if the token has the lease already.
+        // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
         let (timeout, patience) = (settings.request_timeout().as_duration(), settings.expiry());
         Ok(Self { semaphore: settings.name.clone(), slots, claim, timeout, patience })
@@ -41,21 +39,17 @@ impl Mark {
     }
 
     /// Takes or renews the mark on a majority of nodes. Goes on asking until `end` if too few answer, or for as long as the expiry.
-    pub(super) async fn renew(&self, core: &Core, end: Option<Instant>) -> Result<(), Error> {
+    pub(super) async fn renew(&self, core: &Arc<Core>, end: Option<Instant>) -> Result<(), Error> {
         let patience = core.clock.now() + self.patience;
         let end = end.map_or(patience, |end| end.min(patience));
-        loop {
-            let Err(error) = self.ask(core).await else { return Ok(()) };
-            let next = core.clock.now() + PAUSE;
-            if error.name().is_none() || error.remedy().is_some() || next > end || core.keeper.is_shut() {
-                return Err(error);
-            }
-            core.clock.sleep_until(next).await;
+        while let Err(error) = self.ask(core).await {
+            core.pause_after(error, end).await?;
         }
+        Ok(())
     }
 
     /// Renews the mark while a caller waits, three times in each expiry. Completes if the nodes have another number by now.
-    pub(super) async fn keep(&self, core: &Core) -> Error {
+    pub(super) async fn keep(&self, core: &Arc<Core>) -> Error {
         loop {
             core.clock.sleep_until(core.clock.now() + self.patience / 3).await;
             // If too few nodes answer, the wait itself reports that.
@@ -65,35 +59,22 @@ impl Mark {
         }
     }
 
-    async fn ask(&self, core: &Core) -> Result<(), Error> {
-        let everyone: Vec<usize> = (0..core.nodes.len()).collect();
-        let mut count = Count::new(Operation::Lock, &core.nodes, core.quorum, &everyone);
-        let claim = self.claim.clone();
-        let question = move |node: Arc<dyn Node>| -> NodeRequest<Acquired> {
-            let claim = claim.clone();
-            Box::pin(async move { node.acquire(&claim).await })
+    async fn ask(&self, core: &Arc<Core>) -> Result<(), Error> {
+        let shared = Arc::clone(core);
+        let hear = move |index: usize, returned| match returned? {
+            Acquired::Granted(_) => Ok(()),
+            Acquired::Taken(holder) => {
+                Err(NodeError::Taken { node: shared.nodes[index].to_string(), holder })
+            }
         };
-        let kind = RequestKind::Acquire;
-        let mut fan_out = FanOut::open(&core.nodes, &core.clock, kind, everyone, self.timeout, question);
-        let mut others = Vec::new();
-        while !count.is_decided(fan_out.outstanding(), false) {
-            let Some((index, returned)) = fan_out.next().await else { break };
-            count.add(match returned {
-                Ok(Acquired::Granted(_)) => Ok(()),
-                Ok(Acquired::Taken(holder)) => {
-                    others.extend(Slots::in_token(holder.token()));
-                    Err(NodeError::Taken { node: core.nodes[index].to_string(), holder })
-                }
-                Err(error) => Err(error),
+        core.marked(&self.semaphore, core.mark(&self.claim, self.timeout), hear).await.map_err(|error| {
+            // Also if only one node has another number: two callers that begin at once may both have no majority.
+            let other = error.nodes().iter().find_map(|error| match error {
+                NodeError::Taken { holder, .. } => Slots::in_token(holder.token()),
+                _ => None,
             });
-        }
-        if count.verdict() == Verdict::Reached {
-            // The other nodes get the mark, too.
-            core.tasks.run_soon(&core.clock, async move { while fan_out.next().await.is_some() {} });
-        }
-        let Some(error) = count.into_error(self.semaphore.clone()) else { return Ok(()) };
-        // Also if only one node has another number: two callers that begin at once may both have no majority.
-        Err(others.first().map_or(error, |other| self.refused(*other).into()))
+            other.map_or(error, |other| self.refused(other).into())
+        })
     }
 
     fn refused(&self, present: Slots) -> InvalidOption {
@@ -106,6 +87,3 @@ impl Mark {
         InvalidOption::new("slots", reason)
     }
 }
-
-/// The pause before the next try if too few nodes have answered.
-const PAUSE: Duration = Duration::from_millis(50);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::state::PlaceRequest;
+use crate::ask::uptime_if;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::leases::Core;
-use crate::node::{Entered, Node, NodeFault, Place, Placed, Uptime};
-use crate::protocol::LockName;
+use crate::node::{Entered, NodeFault, Place, Placed, Uptime};
 
 /// A node's answer, and how long it has been up.
 pub(super) type Returned = Result<(Entered, Uptime), NodeError>;
@@ -42,7 +42,8 @@ impl Request {
                 if entered.places.len() != places.len() {
                     return Err(NodeFault::nonsense("the node answered for another number of places"));
                 }
-                Ok((entered.clone(), uptime_after(&*node, &places[0].claim.name, &entered, is_guarded).await))
+                let has_granted = entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_)));
+                Ok((entered, uptime_if(is_guarded && has_granted, &*node, &places[0].claim.name).await))
             };
             tokio::select! {
                 biased;
@@ -76,15 +77,5 @@ impl Drop for Request {
                 asked.waiting.changed.notify_one();
             }
         }
-    }
-}
-
-/// Asks how long the node has been up, if it granted a lease and its votes may be withheld.
-///
-/// SAFETY RULE (protocol §10): asked after the grant, because a restart in between then only lowers the answer.
-async fn uptime_after(node: &dyn Node, name: &LockName, entered: &Entered, is_guarded: bool) -> Uptime {
-    match is_guarded && entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_))) {
-        true => node.uptime(name).await.unwrap_or(Uptime::Unknown),
-        false => Uptime::Unbroken,
     }
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::request::Request;
 use super::state::{PlaceRequest, Waiting};
 use super::{CLOCK_MARGIN, Queue};
+use crate::ask::Count;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
-use crate::fan_out::Count;
 use crate::leases::{LeaseSet, RequestNumber};
 use crate::node::Remedy;
 use crate::protocol::{Instant, Ticket, Token};
@@ -105,8 +105,7 @@ impl Waiter {
     pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
         let leases = &self.waiting.leases;
         let (core, claim) = (&leases.core, &leases.config.claim);
-        let everyone: Vec<usize> = (0..core.nodes.len()).collect();
-        let mut count = Count::new(Operation::Lock, &core.nodes, core.quorum, &everyone);
+        let mut count = Count::new(Operation::Lock, core.quorum);
         let mut nodes = Vec::new();
         let after = now.saturating_since(began);
         let state = self.queue.lock();
@@ -124,8 +123,8 @@ impl Waiter {
         }
         drop(state);
         // A majority has granted leases that do not count yet.
-        let (name, operation) = (|| claim.name.clone(), Operation::Lock);
-        count.into_error(name()).unwrap_or_else(|| Error::Taken { name: name(), operation, nodes })
+        let taken = Error::Taken { name: claim.name.clone(), operation: Operation::Lock, nodes };
+        count.result(&claim.name).err().unwrap_or(taken)
     }
 
     /// Returns a future that sends the caller's first request for a place to node `index`, and records the answer. The caller polls
