@@ -9,7 +9,7 @@ use crate::events::RequestKind;
 use crate::guard::Guard;
 use crate::leases::{Core, LeaseSet, RequestNumber};
 use crate::node::{Acquired, Uptime};
-use crate::options::AttemptConfig;
+use crate::settings::AttemptConfig;
 
 /// Asks every node at once for the lock. Decides as soon as the verdict is certain, or with `wait_for_all` after the last answer.
 ///
@@ -41,13 +41,13 @@ pub(crate) async fn attempt(
 /// some nodes may have granted leases.
 pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(), Error> {
     let (core, config) = (&leases.core, &leases.config);
-    let timeout = config.request_timeout.as_duration().min(at_most);
+    let timeout = config.timing.timeout.min(at_most);
     let (number, sent) = leases.acquire();
     let answers = core.ask(RequestKind::Acquire, core.everyone(), timeout, |node| {
         let leases = Arc::clone(leases);
         async move {
             let acquired = node.acquire(&leases.config.claim).await?;
-            let is_asked = matches!(acquired, Acquired::Granted(_)) && leases.config.restart_guard;
+            let is_asked = matches!(acquired, Acquired::Granted(_)) && leases.config.settings.restart_guard;
             Ok((acquired, uptime_if(is_asked, &*node, &leases.config.claim.name).await))
         }
     });
@@ -55,7 +55,7 @@ pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(),
     let hear = move |index, returned| heard(&shared, index, number, returned);
     let mut asking = Asking { leases, ballot: None };
     let ballot = asking.ballot.insert(answers.ballot(Operation::Lock, hear));
-    ballot.decide(!config.wait_for_all).await;
+    ballot.decide(config.options().fail_fast).await;
     ballot.result(&config.claim.name)?;
     if leases.is_valid() {
         return Ok(());

@@ -409,7 +409,7 @@ impl<F> Guard<F> {
     ///
     /// As there.
     pub fn extend(&self) -> Result<(), Error> {
-        self.extend_by(self.guard.leases().config.expiry.as_duration())
+        self.extend_by(self.guard.leases().config.timing.expiry.as_duration())
     }
 
     /// Extends or shortens the lock to `expiry` from now on; see [`redsync::Guard::extend_by`](crate::Guard::extend_by).

@@ -35,7 +35,7 @@ impl Mutex {
     ///
     /// May be dropped at any point. The holder may then hear of the request, or not.
     pub async fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
-        let lock = self.settings()?.name;
+        let lock = self.settings()?.name.clone();
         let holders = match is_read(holder) {
             true => self.redsync().inspect(&lock).await?.readers(),
             false => vec![holder.clone()],
@@ -82,7 +82,7 @@ impl Mutex {
     ///
     /// If the future is dropped, some nodes may have released the lock and others not.
     pub async fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
-        let name = self.settings()?.name;
+        let name = self.settings()?.name.clone();
         if !is_read(holder) {
             // Refuses a token before it sends anything.
             sendable_token(holder)?;

@@ -257,7 +257,7 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The guard then counts on the earlier of the old and the new end.
     pub async fn extend(&self) -> Result<(), Error> {
-        self.leases.extend(self.leases.config.expiry).await
+        self.leases.extend(self.leases.config.timing.expiry).await
     }
 
     /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
@@ -294,7 +294,7 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The release goes on in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
-        if self.leases.config.hold_at_least.is_some() {
+        if self.leases.config.options().hold_at_least.is_some() {
             self.leases.core.enter()?;
             if let Some(closing) = self.leases.begin_closing() {
                 // Boxed, because few locks are kept closed.
@@ -341,7 +341,7 @@ impl<F> Guard<F> {
     pub fn lease(&self) -> Lease {
         let leases = &self.leases;
         Lease::new(&leases.config.claim, leases.expiry(), leases.pending_expiry(), leases.fence())
-            .with_lock_delay(leases.config.lock_delay)
+            .with_lock_delay(leases.config.options().lock_delay.unwrap_or_default())
     }
 
     /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or release the lock by

@@ -59,7 +59,9 @@ impl Guards {
     /// Extends the locks again and again while the caller waits for others, if they do not renew themselves for as long as it takes.
     /// Never returns.
     pub(crate) async fn extend_by_hand(&self) -> Infallible {
-        let renews = |leases: &Arc<LeaseSet>| leases.config.renew && leases.config.max_hold.is_none();
+        let renews = |leases: &Arc<LeaseSet>| {
+            leases.config.options().renew && leases.config.options().max_hold.is_none()
+        };
         let Some(first) = self.guards.first().map(Guard::leases).filter(|leases| !renews(leases)) else {
             return pending().await;
         };

@@ -87,6 +87,7 @@ mod attempt;
 mod auto_traits;
 #[cfg(feature = "blocking")]
 pub mod blocking;
+mod call;
 mod caller;
 pub mod clock;
 mod election;
@@ -123,6 +124,7 @@ mod release_request;
 mod rw_mutex;
 mod semaphore;
 mod service;
+mod settings;
 mod wait;
 mod waiting;
 

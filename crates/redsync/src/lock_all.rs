@@ -2,21 +2,19 @@
 
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tracing::Instrument;
 
-use crate::attempt::attempt;
+use crate::call::Call;
 use crate::caller::Caller;
 use crate::error::Error;
 use crate::fenced::MaybeFence;
 use crate::guards::{Guards, together};
-use crate::leases::Core;
 use crate::mutex::{Acquiring, Mutex, wait_and_lock};
-use crate::options::{LockOptions, Settings, option_methods};
-use crate::protocol::{Fence, Instant, InvalidOption, Ticket};
-use crate::service::Waiters;
+use crate::options::{LockOptions, option_methods};
+use crate::protocol::{Fence, InvalidOption};
+use crate::settings::Settings;
 use crate::wait::Patience;
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`](crate::Redsync::lock_all) returns.
@@ -92,7 +90,7 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
-        let mut call = Call::begin(self)?;
+        let mut call = InOrder::begin(self)?;
         let locked = Box::pin(call.lock()).await;
         call.end(locked)?.fenced()
     }
@@ -107,7 +105,7 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// May be dropped at any point. The background releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guards<F>>, Error> {
-        let mut call = Call::begin(self)?;
+        let mut call = InOrder::begin(self)?;
         let tried = call.try_once().await;
         match call.end(tried) {
             Ok(guards) => guards.fenced().map(Some),
@@ -117,45 +115,33 @@ impl<F: MaybeFence> LockAll<F> {
     }
 }
 
-/// One call for several locks.
-struct Call {
-    core: Arc<Core>,
-    waiters: Arc<Waiters>,
-    caller: Caller,
-    began: Instant,
-    /// The place of this call in every queue.
-    ticket: Ticket,
-    /// In the order of the names.
+/// Acquires the locks in the order of their names.
+struct InOrder {
+    call: Call,
     wanted: Vec<Wanted>,
-    /// True once the caller has all locks. The program's `on_lost` is not called before.
-    is_complete: Arc<AtomicBool>,
 }
 
 /// One of the locks.
 struct Wanted {
-    settings: Settings,
+    settings: Arc<Settings>,
     acquiring: Acquiring,
 }
 
-impl Call {
+impl InOrder {
     fn begin<F: MaybeFence>(locks: &LockAll<F>) -> Result<Self, Error> {
         let Some(first) = locks.mutexes.first() else {
             return Err(InvalidOption::new("names", "there are none").into());
         };
-        let (core, waiters) = (Arc::clone(&first.core), Arc::clone(&first.waiters));
-        let (mut options, is_complete) = (locks.options.clone(), Arc::new(AtomicBool::new(false)));
-        options.on_lost = options.on_lost.map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
-        let settings =
-            |mutex: &Mutex| Ok(mutex.clone().with(options.clone()).settings()?.fenced(F::IS_ASKED_FOR));
-        let settings: Vec<Settings> = locks.mutexes.iter().map(settings).collect::<Result<_, Error>>()?;
-        let began = core.enter()?;
-        let wanted = settings.into_iter().map(|settings| {
-            let acquiring = Acquiring::begin(&core, &settings.name, began);
-            Wanted { settings, acquiring }
+        let mut options = locks.options.clone();
+        let call = Call::begin(&first.waiters, locks.caller, &mut options)?;
+        let settings: Result<Vec<_>, _> =
+            locks.mutexes.iter().map(|mutex| mutex.checked(options.clone())).collect();
+        let wanted = settings?.into_iter().map(|mut settings| {
+            settings.is_fenced = F::IS_ASKED_FOR;
+            let acquiring = Acquiring::begin(&call.core, &settings.name, call.began);
+            Wanted { settings: Arc::new(settings), acquiring }
         });
-        let (wanted, ticket) = (wanted.collect(), core.tickets.draw(&core.clock, began));
-        let caller = locks.caller.unwrap_or_else(Caller::current);
-        Ok(Self { core, waiters, caller, began, ticket, wanted, is_complete })
+        Ok(Self { wanted: wanted.collect(), call })
     }
 
     async fn try_once(&mut self) -> Result<Guards, Error> {
@@ -170,7 +156,7 @@ impl Call {
 
     async fn lock(&mut self) -> Result<Guards, Error> {
         // While callers of this process wait for a lock, asking for it and for those after it is in vain.
-        let is_contended = |wanted: &Wanted| self.waiters.is_contended(&wanted.settings.name, || self.began);
+        let is_contended = |wanted: &Wanted| self.call.is_contended(&wanted.settings);
         let promising = self.wanted.iter().position(is_contended).unwrap_or(self.wanted.len());
         let (mut held, refused) = self.ask_for(promising).await;
         if let Some((at, _)) = refused {
@@ -186,7 +172,7 @@ impl Call {
         match waited {
             Ok(()) => Ok(held),
             Err(error) => {
-                held.give_back(self.time_left()).await;
+                held.give_back(self.call.time_left()).await;
                 Err(error)
             }
         }
@@ -195,15 +181,11 @@ impl Call {
     /// Asks for the first `number` locks at once. Returns those that it gets. If it does not get all, also returns the number of the
     /// first missing one, and why.
     async fn ask_for(&mut self, number: usize) -> (Guards, Option<(usize, Error)>) {
-        let (at_most, core, ticket) = (self.time_left(), &self.core, self.ticket);
+        let call = &self.call;
         let asked = self.wanted[..number].iter_mut().map(|Wanted { settings, acquiring }| {
             acquiring.tries = 1;
             let span = tracing::debug_span!("lock", lock = %settings.name);
-            let asking = async move {
-                let config = settings.config(core.clock.wall_micros(), || ticket)?;
-                attempt(core, config, at_most).await
-            };
-            asking.instrument(span)
+            call.ask(settings).instrument(span)
         });
         let (mut granted, mut refused) = (Guards::of(Vec::new()), None);
         for (at, answer) in together(asked).await.into_iter().enumerate() {
@@ -223,8 +205,8 @@ impl Call {
             drop(held.split_off(kept));
             let Some(Wanted { settings, acquiring }) = self.wanted.get_mut(kept) else { break };
             let span = tracing::debug_span!("lock", lock = %settings.name);
-            let waiting =
-                wait_and_lock(&self.waiters, settings, Some(self.ticket), acquiring).instrument(span);
+            let waiting = wait_and_lock(&self.call.waiters, settings, Some(self.call.ticket), acquiring)
+                .instrument(span);
             let locked = tokio::select! {
                 biased;
                 _ = held.lost() => continue,
@@ -243,7 +225,7 @@ impl Call {
         for Wanted { settings, acquiring } in &mut self.wanted {
             // From the second try on, the client proposes the time for a fence, and no longer its ticket.
             acquiring.tries = 1;
-            if let Patience::Tries(tries) = &mut settings.patience {
+            if let Patience::Tries(tries) = &mut Arc::make_mut(settings).patience {
                 *tries -= 1;
             }
         }
@@ -259,7 +241,7 @@ impl Call {
             return Ok(());
         }
         let missing = || self.wanted[held..].iter().map(|wanted| &wanted.settings.name);
-        let is_own = |name: &_| self.core.keeper.any(|leases| leases.is_of(self.caller, name));
+        let is_own = |name: &_| self.call.core.keeper.any(|leases| leases.is_of(self.call.caller, name));
         match missing().find(|name| is_own(name)) {
             Some(name) => Err(Error::WouldDeadlock { name: name.clone() }),
             None => Ok(()),
@@ -271,10 +253,7 @@ impl Call {
         let acquiring = self.wanted.into_iter().map(|wanted| wanted.acquiring);
         match locked {
             Ok(held) => {
-                // First, so that a loss is reported from the moment at which the keeper can notice it.
-                self.is_complete.store(true, Ordering::Relaxed);
-                held.keep_together(self.caller);
-                let guards = held.into_vec().into_iter().zip(acquiring);
+                let guards = self.call.complete(held).into_iter().zip(acquiring);
                 let guards: Result<_, Error> =
                     guards.map(|(guard, acquiring)| acquiring.end(Ok(guard))).collect();
                 guards.map(Guards::of)
@@ -288,12 +267,5 @@ impl Call {
 
     fn patience(&self) -> Patience {
         self.wanted[0].settings.patience
-    }
-
-    fn time_left(&self) -> Duration {
-        match self.patience() {
-            Patience::UpTo(limit) => (self.began + limit).saturating_since(self.core.clock.now()),
-            Patience::Tries(_) | Patience::Unbounded => Duration::MAX,
-        }
     }
 }

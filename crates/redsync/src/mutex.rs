@@ -13,11 +13,12 @@ use crate::fenced::MaybeFence;
 use crate::guard::Guard;
 use crate::lease::Lease;
 use crate::leases::{Core, LeaseSet};
-use crate::options::{LockOptions, Settings, option_methods};
+use crate::options::{LockOptions, option_methods};
 use crate::polling::{poll, try_once};
 use crate::protocol::{Fence, Instant, InvalidOption, LockName, OwnerLabel, Ticket};
 use crate::service::Waiters;
-use crate::wait::{Patience, Waiting};
+use crate::settings::Settings;
+use crate::wait::Way;
 use crate::waiting::wait_in_queue;
 
 /// A lock by name, with its options: what [`Redsync::mutex`](crate::Redsync::mutex) returns.
@@ -259,20 +260,23 @@ impl<F: MaybeFence> Mutex<F> {
         self.name.as_ref().map_err(|(_, invalid)| invalid.clone())
     }
 
-    pub(crate) fn settings(&self) -> Result<Settings, Error> {
-        self.checked(&self.options)
+    pub(crate) fn settings(&self) -> Result<Arc<Settings>, Error> {
+        self.checked(self.options.clone()).map(Arc::new)
     }
 
-    fn checked(&self, options: &LockOptions) -> Result<Settings, Error> {
-        let settings = options.checked(self.checked_name()?, &self.process, &self.core.defaults)?;
-        Ok(settings.fenced(F::IS_ASKED_FOR).shared(self.is_shared))
+    /// The settings of this lock, with `options` in place of its own.
+    pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
+        let mut settings =
+            Settings::new(self.checked_name()?.clone(), options, &self.process, &self.core.defaults)?;
+        (settings.is_fenced, settings.is_shared) = (F::IS_ASKED_FOR, self.is_shared);
+        Ok(settings)
     }
 
     /// The settings, if `lease` is of this lock.
-    fn settings_for(&self, lease: &Lease) -> Result<Settings, Error> {
+    fn settings_for(&self, lease: &Lease) -> Result<Arc<Settings>, Error> {
         let mut options = self.options.clone();
         options.lock_delay = options.lock_delay.or(Some(lease.lock_delay()));
-        let settings = self.checked(&options)?;
+        let settings = Arc::new(self.checked(options)?);
         if settings.name != *lease.name() {
             let reason = format!("it is of lock {:?}, not {:?}", lease.name(), settings.name);
             return Err(InvalidOption::new("lease", reason).into());
@@ -285,19 +289,16 @@ impl<F: MaybeFence> Mutex<F> {
 /// already.
 pub(crate) async fn wait_and_lock(
     waiters: &Arc<Waiters>,
-    settings: &Settings,
+    settings: &Arc<Settings>,
     ticket: Option<Ticket>,
     acquiring: &mut Acquiring,
 ) -> Result<Guard, Error> {
     let core = &waiters.core;
-    let end = match settings.patience {
-        Patience::UpTo(duration) => Some(acquiring.began + duration),
-        Patience::Tries(_) | Patience::Unbounded => None,
-    };
+    let end = settings.options.wait.end(acquiring.began);
     let tries = &mut acquiring.tries;
-    let locked = match &settings.waiting {
-        Waiting::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
-        Waiting::Polling(delay) => poll(core, settings, delay, end, tries).await,
+    let locked = match &settings.way {
+        Way::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
+        Way::Polling(delay) => Box::pin(poll(core, settings, delay, end, tries)).await,
     };
     match end {
         Some(_) => locked.map_err(|error| at_the_limit(core, settings, error)),
@@ -309,9 +310,9 @@ pub(crate) async fn wait_and_lock(
 ///
 /// The limit may leave a node less time for its last answer than it usually takes. Such a node has not failed if it answered
 /// before. Without such nodes, a missed quorum may turn out to be a lock that is taken.
-pub(crate) fn at_the_limit(core: &Core, settings: &Settings, error: Error) -> Error {
+pub(crate) fn at_the_limit(core: &Core, settings: &Arc<Settings>, error: Error) -> Error {
     let Error::NoQuorum { name: Some(name), operation, total, nodes } = error else { return error };
-    let timeout = settings.request_timeout().as_duration();
+    let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
         NodeError::Timeout { node, after } if *after < timeout => {
             let index = core.nodes.iter().position(|other| other.to_string() == *node);

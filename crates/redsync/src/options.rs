@@ -1,18 +1,12 @@
-//! A lock's options, and what one attempt makes of them.
+//! A lock's options, as the caller sets them.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::Error;
-use crate::identity::{drawn_reader_token, drawn_token};
 use crate::lost::OnLost;
-use crate::node::{Claim, Succession};
-use crate::protocol::{
-    Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload, Proposal,
-    Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
-};
-use crate::wait::{Patience, Wait, Waiting};
+use crate::node::Succession;
+use crate::wait::Wait;
 
 /// Options for a lock, as a value: keep it, and use it for many locks with [`Mutex::with`](crate::Mutex::with).
 ///
@@ -33,9 +27,9 @@ use crate::wait::{Patience, Wait, Waiting};
 /// # })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct LockOptions {
-    pub(crate) expiry: Option<Duration>,
+    pub(crate) expiry: Duration,
     pub(crate) lock_delay: Option<Duration>,
     pub(crate) drift_factor: Option<f64>,
     pub(crate) timeout_factor: Option<f64>,
@@ -43,9 +37,9 @@ pub struct LockOptions {
     pub(crate) token_fn: Option<TokenFn>,
     pub(crate) owner: Option<String>,
     pub(crate) payload: Option<String>,
-    pub(crate) wait_for_all: bool,
-    pub(crate) leaves_lost_leases: bool,
-    pub(crate) keeps_by_hand: bool,
+    pub(crate) fail_fast: bool,
+    pub(crate) repair_on_extend: bool,
+    pub(crate) renew: bool,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) hold_at_least: Option<Duration>,
     pub(crate) on_lost: Option<OnLost>,
@@ -68,299 +62,34 @@ impl LockOptions {
     /// The default expiry: 8 s.
     pub const DEFAULT_EXPIRY: Duration = Duration::from_secs(8);
 
-    /// A counter that starts anew starts at the clock's time. Clocks may differ by a second, so this leaves a margin.
-    const LEAST_RETENTION: Duration = Duration::from_secs(10);
-
     /// The default options.
     pub fn new() -> Self {
         Self::default()
     }
-
-    /// Checks the options, for the lock called `name`.
-    pub(crate) fn checked(
-        &self,
-        name: &LockName,
-        process: &OwnerLabel,
-        defaults: &Defaults,
-    ) -> Result<Settings, Error> {
-        let expiry = Expiry::new(self.expiry.unwrap_or(Self::DEFAULT_EXPIRY))?;
-        let restart_guard = self.restart_guard.unwrap_or(defaults.restart_guard);
-        let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
-        let lock_delay = self.lock_delay.unwrap_or_default();
-        let lease = check_ceiling(expiry, lock_delay, max_expiry)?;
-        let drift_factor = self.drift_factor.map_or(Ok(DriftFactor::default()), DriftFactor::new)?;
-        let timeout_factor = self.timeout_factor.map_or(Ok(TimeoutFactor::default()), TimeoutFactor::new)?;
-        let (patience, waiting) = self.wait.checked()?;
-        if let Some(max_hold) = self.max_hold.filter(|max_hold| *max_hold < expiry.as_duration()) {
-            let reason = format!(
-                "{max_hold:?} is shorter than the expiry, {expiry}; the first lease lasts as long as that"
-            );
-            return Err(InvalidOption::new("max_hold", reason).into());
-        }
-        let hold_at_least = self.hold_at_least.map(|at_least| self.checked_hold(at_least)).transpose()?;
-        let fence_retention = match self.fence_retention {
-            Some(retention) if retention < Self::LEAST_RETENTION.max(expiry.as_duration()) => {
-                let reason = format!("{retention:?} is shorter than the expiry, {expiry}, or than 10 s");
-                return Err(InvalidOption::new("fence_retention", reason).into());
-            }
-            Some(retention) => retention.max(lease.as_duration()),
-            None => Proposal::DEFAULT_RETENTION.max(lease.as_duration()),
-        };
-        let owner = self.owner.as_ref().map_or_else(|| Ok(process.clone()), OwnerLabel::new)?;
-        let payload = self.payload.as_ref().map(Payload::new).transpose()?;
-        Ok(Settings {
-            name: name.clone(),
-            beside: None,
-            expiry,
-            outage: expiry.as_duration(),
-            lock_delay,
-            lease,
-            drift_factor,
-            timeout_factor,
-            drift: Drift::of(expiry, drift_factor)?,
-            patience,
-            waiting,
-            owner,
-            payload,
-            token_fn: self.token_fn.clone(),
-            wait_for_all: self.wait_for_all,
-            repair_on_extend: !self.leaves_lost_leases,
-            renew: !self.keeps_by_hand,
-            max_hold: self.max_hold,
-            hold_at_least,
-            on_lost: self.on_lost.clone(),
-            restart_guard,
-            max_expiry,
-            confirm_grants: self.confirm_grants.unwrap_or(defaults.confirm_grants),
-            succession: self.succession,
-            fence_retention,
-            is_fenced: false,
-            is_shared: false,
-        })
-    }
-
-    /// Checks `hold_at_least`, which becomes the expiry of a lease.
-    fn checked_hold(&self, at_least: Duration) -> Result<Duration, InvalidOption> {
-        let refuse = |reason: String| Err(InvalidOption::new("hold_at_least", reason));
-        match self.max_hold {
-            Some(max_hold) if at_least > max_hold => {
-                refuse(format!("{at_least:?} is longer than max_hold, {max_hold:?}"))
-            }
-            _ if at_least > Expiry::MAX.as_duration() => {
-                refuse(format!("{} s is longer than the longest expiry, 2^53 ms", at_least.as_secs()))
-            }
-            _ => Ok(at_least),
-        }
-    }
 }
 
-/// The options of all locks without options of their own.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Defaults {
-    pub(crate) restart_guard: bool,
-    /// The longest expiry of any client, if there is such a limit.
-    pub(crate) max_expiry: Option<Expiry>,
-    pub(crate) confirm_grants: bool,
-}
-
-/// Returns how long the nodes keep a lease: the expiry that the client trusts, and the lock delay.
-///
-/// SAFETY RULE (protocol §10): no lease is longer than the restart guard of other clients assumes.
-fn check_ceiling(
-    expiry: Expiry,
-    lock_delay: Duration,
-    max_expiry: Option<Expiry>,
-) -> Result<Expiry, InvalidOption> {
-    let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay))
-        .map_err(|_| InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms"))?;
-    match max_expiry {
-        Some(most) if lease > most => {
-            let with_delay = if lock_delay.is_zero() { "" } else { " with lock_delay" };
-            Err(InvalidOption::new(
-                "expiry",
-                format!(
-                    "{lease}{with_delay} is longer than max_expiry, {most}: after a failover, nodes wait only for that long; \
-                     renewed guards need no long expiry"
-                ),
-            ))
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self {
+            expiry: Self::DEFAULT_EXPIRY,
+            lock_delay: None,
+            drift_factor: None,
+            timeout_factor: None,
+            wait: Wait::default(),
+            token_fn: None,
+            owner: None,
+            payload: None,
+            fail_fast: true,
+            repair_on_extend: true,
+            renew: true,
+            max_hold: None,
+            hold_at_least: None,
+            on_lost: None,
+            restart_guard: None,
+            confirm_grants: None,
+            succession: Succession::default(),
+            fence_retention: None,
         }
-        _ => Ok(lease),
-    }
-}
-
-/// [`LockOptions`] that were checked.
-#[derive(Clone)]
-pub(crate) struct Settings {
-    pub(crate) name: LockName,
-    /// Another lease, which each extension of the lock prolongs, too.
-    pub(crate) beside: Option<Claim>,
-    expiry: Expiry,
-    /// How long a waiter goes on while too few nodes answer.
-    pub(crate) outage: Duration,
-    lock_delay: Duration,
-    /// How long the nodes keep a lease: for the expiry and the lock delay.
-    lease: Expiry,
-    drift_factor: DriftFactor,
-    timeout_factor: TimeoutFactor,
-    drift: Drift,
-    pub(crate) patience: Patience,
-    pub(crate) waiting: Waiting,
-    owner: OwnerLabel,
-    payload: Option<Payload>,
-    token_fn: Option<TokenFn>,
-    wait_for_all: bool,
-    repair_on_extend: bool,
-    renew: bool,
-    max_hold: Option<Duration>,
-    hold_at_least: Option<Duration>,
-    on_lost: Option<OnLost>,
-    restart_guard: bool,
-    max_expiry: Option<Expiry>,
-    confirm_grants: bool,
-    succession: Succession,
-    fence_retention: Duration,
-    is_fenced: bool,
-    is_shared: bool,
-}
-
-impl Settings {
-    /// The same settings, with fences if `is_fenced`.
-    pub(crate) fn fenced(self, is_fenced: bool) -> Self {
-        Self { is_fenced, ..self }
-    }
-
-    /// The same settings, for a reader if `is_shared`.
-    pub(crate) fn shared(self, is_shared: bool) -> Self {
-        Self { is_shared, ..self }
-    }
-
-    /// The same settings for the lock called `name`.
-    pub(crate) fn named(&self, name: LockName) -> Self {
-        Self { name, ..self.clone() }
-    }
-
-    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. The token shows `wall_micros`, the time.
-    ///
-    /// SAFETY RULE (protocol §3): a token belongs to one attempt; each call draws a new one.
-    pub(crate) fn config(
-        &self,
-        wall_micros: u64,
-        ticket: impl FnOnce() -> Ticket,
-    ) -> Result<AttemptConfig, Error> {
-        let token = match &self.token_fn {
-            None => {
-                let draw = if self.is_shared { drawn_reader_token } else { drawn_token };
-                let token = draw(&self.owner, wall_micros / 1_000, self.renew);
-                self.payload.as_ref().map_or_else(|| token.clone(), |payload| token.with_payload(payload))
-            }
-            Some(TokenFn(function)) => Token::from_text(function())?,
-        };
-        // SAFETY RULE (protocol §14): nodes tell readers from others by their tokens.
-        if token.is_shared() != self.is_shared {
-            let reason = match self.is_shared {
-                true => "a reader's must be made by `node::drawn_reader_token`",
-                false => "it is a reader's, and this lock is exclusive",
-            };
-            return Err(InvalidOption::new("token", reason).into());
-        }
-        let fence = self.is_fenced.then(|| ticket().into());
-        Ok(self.config_for(token, fence))
-    }
-
-    /// The configuration for `token`, which has the lock already or asks for it with `fence`.
-    pub(crate) fn config_for(&self, token: Token, fence: Option<Fence>) -> AttemptConfig {
-        let mut claim = Claim::new(self.name.clone(), token, self.lease);
-        claim.fence = fence.map(|fence| Proposal::new(fence, self.fence_retention));
-        AttemptConfig {
-            claim,
-            beside: self.beside.clone(),
-            expiry: self.expiry,
-            outage: self.outage,
-            lock_delay: self.lock_delay,
-            drift_factor: self.drift_factor,
-            timeout_factor: self.timeout_factor,
-            drift: self.drift,
-            request_timeout: self.request_timeout(),
-            wait_for_all: self.wait_for_all,
-            repair_on_extend: self.repair_on_extend,
-            renew: self.renew,
-            max_hold: self.max_hold,
-            hold_at_least: self.hold_at_least,
-            on_lost: self.on_lost.clone(),
-            restart_guard: self.restart_guard,
-            max_expiry: self.max_expiry,
-            confirm_grants: self.confirm_grants,
-            succession: self.succession,
-        }
-    }
-
-    pub(crate) fn expiry(&self) -> Duration {
-        self.expiry.as_duration()
-    }
-
-    pub(crate) fn request_timeout(&self) -> RequestTimeout {
-        RequestTimeout::of(self.expiry, self.timeout_factor)
-    }
-}
-
-/// What one attempt asks for, and how its guard keeps the lock.
-#[derive(Clone, Debug)]
-pub(crate) struct AttemptConfig {
-    /// What the nodes are asked for. Its leases last for the expiry and the lock delay.
-    pub(crate) claim: Claim,
-    /// Another lease, which each extension of the lock prolongs, too. Nothing depends on the answer.
-    pub(crate) beside: Option<Claim>,
-    /// How long the client trusts a lease, but for the drift allowance.
-    pub(crate) expiry: Expiry,
-    /// How long a waiter goes on while too few nodes answer.
-    pub(crate) outage: Duration,
-    /// How much longer the nodes keep the lease of a client that has lost the lock.
-    pub(crate) lock_delay: Duration,
-    drift_factor: DriftFactor,
-    timeout_factor: TimeoutFactor,
-    pub(crate) drift: Drift,
-    pub(crate) request_timeout: RequestTimeout,
-    pub(crate) wait_for_all: bool,
-    pub(crate) repair_on_extend: bool,
-    pub(crate) renew: bool,
-    pub(crate) max_hold: Option<Duration>,
-    pub(crate) hold_at_least: Option<Duration>,
-    pub(crate) on_lost: Option<OnLost>,
-    pub(crate) restart_guard: bool,
-    max_expiry: Option<Expiry>,
-    pub(crate) confirm_grants: bool,
-    pub(crate) succession: Succession,
-}
-
-impl AttemptConfig {
-    /// How long a lease is trusted after its request was sent: the expiry less the drift allowance.
-    pub(crate) fn trusted(&self) -> Duration {
-        LeaseEnds::trusted(self.expiry, self.drift)
-    }
-
-    /// How long the votes of a restarted node are withheld, if they are.
-    ///
-    /// SAFETY RULE (protocol §10): a node votes when it can have forgotten nothing that still keeps this lock closed. The other clients
-    /// have the same options.
-    pub(crate) fn quarantine(&self) -> Option<Quarantine> {
-        let lease = self.max_expiry.unwrap_or(self.claim.expiry);
-        let longest =
-            Expiry::new(self.hold_at_least.unwrap_or_default()).map_or(lease, |hold| hold.max(lease));
-        let drift = Drift::of(longest, self.drift_factor).unwrap_or(self.drift);
-        self.restart_guard.then(|| Quarantine::of(longest, drift))
-    }
-
-    /// The same configuration with another expiry.
-    pub(crate) fn retimed(&self, expiry: Expiry) -> Result<Self, Error> {
-        let lease = check_ceiling(expiry, self.lock_delay, self.max_expiry)?;
-        let mut config = self.clone();
-        (config.expiry, config.claim.expiry) = (expiry, lease);
-        if let Some(proposal) = &mut config.claim.fence {
-            proposal.retention = proposal.retention.max(lease.as_duration());
-        }
-        config.drift = Drift::of(expiry, self.drift_factor)?;
-        config.request_timeout = RequestTimeout::of(expiry, self.timeout_factor);
-        Ok(config)
     }
 }
 
@@ -376,7 +105,7 @@ macro_rules! option_methods {
             /// Go's redsync: `WithExpiry`, `SetExpiry`.
             #[must_use]
             pub fn expiry(mut self, expiry: std::time::Duration) -> Self {
-                self $(.$options)* .expiry = Some(expiry);
+                self $(.$options)* .expiry = expiry;
                 self
             }
 
@@ -411,7 +140,7 @@ macro_rules! option_methods {
             /// Go's redsync.
             #[must_use]
             pub fn renew(mut self, renew: bool) -> Self {
-                self $(.$options)* .keeps_by_hand = !renew;
+                self $(.$options)* .renew = renew;
                 self
             }
 
@@ -533,7 +262,7 @@ macro_rules! option_methods {
             /// Go's redsync: `WithSetNXOnExtend`.
             #[must_use]
             pub fn repair_on_extend(mut self, repair: bool) -> Self {
-                self $(.$options)* .leaves_lost_leases = !repair;
+                self $(.$options)* .repair_on_extend = repair;
                 self
             }
 
@@ -565,7 +294,7 @@ macro_rules! option_methods {
             /// Go's redsync: `WithFailFast`.
             #[must_use]
             pub fn fail_fast(mut self, fail_fast: bool) -> Self {
-                self $(.$options)* .wait_for_all = !fail_fast;
+                self $(.$options)* .fail_fast = fail_fast;
                 self
             }
 

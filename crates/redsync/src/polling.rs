@@ -8,8 +8,8 @@ use crate::error::{Error, ErrorKind};
 use crate::events;
 use crate::guard::Guard;
 use crate::leases::Core;
-use crate::options::Settings;
 use crate::protocol::{Instant, RetryDelay};
+use crate::settings::Settings;
 use crate::wait::Patience;
 
 /// Makes one try with a new token, for `at_most`.
@@ -17,7 +17,7 @@ use crate::wait::Patience;
 /// Cancel safe, as [`attempt`].
 pub(crate) async fn try_once(
     core: &Arc<Core>,
-    settings: &Settings,
+    settings: &Arc<Settings>,
     at_most: Duration,
 ) -> Result<Guard, Error> {
     let ticket = || core.tickets.draw(&core.clock, core.clock.now());
@@ -31,7 +31,7 @@ pub(crate) async fn try_once(
 /// Cancel safe: dropped at any point, the background releases what the nodes granted.
 pub(crate) async fn poll(
     core: &Arc<Core>,
-    settings: &Settings,
+    settings: &Arc<Settings>,
     delay: &RetryDelay,
     end: Option<Instant>,
     tries: &mut u32,

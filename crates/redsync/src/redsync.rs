@@ -18,9 +18,9 @@ use crate::lock_all::LockAll;
 use crate::mutex::Mutex;
 use crate::node::{self, ClientId, IntoNodes, Look, Node, NodeFault, Uptime};
 use crate::node_identities::{Identities, Voter};
-use crate::options::Defaults;
 use crate::protocol::{Expiry, LockName, OwnerLabel, Quorum};
 use crate::service::{Keeper, TaskTracker, Tickets, Waiters};
+use crate::settings::Defaults;
 
 /// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync: `Redsync`, `New`.
 ///

@@ -13,7 +13,7 @@ mod mark;
 
 use std::future::Future;
 
-use self::collecting::Call;
+use self::collecting::Collecting;
 use crate::caller::Caller;
 use crate::error::{Error, Lost};
 use crate::fenced::MaybeFence;
@@ -163,10 +163,10 @@ impl<F: MaybeFence> Semaphore<F> {
         }
     }
 
-    fn call(&self, permits: u32) -> Result<Call, Error> {
-        let checked = |options| self.mutex.clone().with(options).settings();
+    fn call(&self, permits: u32) -> Result<Collecting, Error> {
+        let checked = |options| self.mutex.checked(options);
         let options = self.mutex.options.clone();
-        Call::begin(&self.redsync, self.caller, (self.slots, permits), options, checked)
+        Collecting::begin(&self.redsync, self.caller, (self.slots, permits), options, checked)
     }
 }
 

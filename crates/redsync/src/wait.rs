@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::{InvalidOption, RetryDelay};
+use crate::protocol::{Instant, InvalidOption, RetryDelay};
 
 /// How long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and in which way. Default: [`Wait::forever`].
 ///
@@ -53,7 +53,7 @@ enum Delay {
 
 /// In which way `lock` waits.
 #[derive(Clone, Debug)]
-pub(crate) enum Waiting {
+pub(crate) enum Way {
     InQueue,
     /// Tries again after each pause. Go's redsync.
     Polling(RetryDelay),
@@ -96,7 +96,7 @@ impl Wait {
     }
 
     /// How long and in which way to wait, with everything checked.
-    pub(crate) fn checked(&self) -> Result<(Patience, Waiting), InvalidOption> {
+    pub(crate) fn checked(&self) -> Result<(Patience, Way), InvalidOption> {
         match self.patience {
             Patience::Tries(0) => return Err(InvalidOption::new("tries", "it is zero; the least is 1")),
             Patience::UpTo(Duration::ZERO) => {
@@ -105,12 +105,20 @@ impl Wait {
             Patience::Tries(_) | Patience::UpTo(_) | Patience::Unbounded => {}
         }
         let waiting = match (&self.delay, self.patience) {
-            (Some(Delay::Fixed(delay)), _) => Waiting::Polling(RetryDelay::fixed(*delay)?),
-            (Some(Delay::Function(delay)), _) => Waiting::Polling(delay.clone()),
-            (None, Patience::Tries(_)) => Waiting::Polling(RetryDelay::default()),
-            (None, Patience::UpTo(_) | Patience::Unbounded) => Waiting::InQueue,
+            (Some(Delay::Fixed(delay)), _) => Way::Polling(RetryDelay::fixed(*delay)?),
+            (Some(Delay::Function(delay)), _) => Way::Polling(delay.clone()),
+            (None, Patience::Tries(_)) => Way::Polling(RetryDelay::default()),
+            (None, Patience::UpTo(_) | Patience::Unbounded) => Way::InQueue,
         };
         Ok((self.patience, waiting))
+    }
+
+    /// When a wait ends that `began` then, if it has a limit of time.
+    pub(crate) fn end(&self, began: Instant) -> Option<Instant> {
+        match self.patience {
+            Patience::UpTo(limit) => Some(began + limit),
+            Patience::Tries(_) | Patience::Unbounded => None,
+        }
     }
 }
 

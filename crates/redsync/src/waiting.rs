@@ -12,9 +12,9 @@ use crate::error::{Error, ErrorKind};
 use crate::events;
 use crate::guard::Guard;
 use crate::leases::{Core, LeaseSet, NextMove, RequestNumber};
-use crate::options::Settings;
 use crate::protocol::{Instant, Ticket};
 use crate::service::{Waiter, Waiters};
+use crate::settings::Settings;
 
 /// Waits for the lock from `began` until `end`, if there is one. With a `ticket`, the caller enters the queue at once. Without
 /// one, it first asks for the lock, because most locks are free.
@@ -22,7 +22,7 @@ use crate::service::{Waiter, Waiters};
 /// Cancel safe: if the caller drops this future, the client leaves the queue, and passes on what nodes may have granted.
 pub(crate) async fn wait_in_queue(
     waiters: &Arc<Waiters>,
-    settings: &Settings,
+    settings: &Arc<Settings>,
     ticket: Option<Ticket>,
     began: Instant,
     end: Option<Instant>,
@@ -62,7 +62,7 @@ pub(crate) async fn wait_in_queue(
 struct Wait<'a> {
     waiters: &'a Arc<Waiters>,
     core: &'a Arc<Core>,
-    settings: &'a Settings,
+    settings: &'a Arc<Settings>,
     /// True if the caller has asked for the lock already. The client then enters the queue at once.
     has_asked: bool,
     /// The caller's place in the queue. It stays the same when the client draws a new token.

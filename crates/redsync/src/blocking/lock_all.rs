@@ -159,7 +159,7 @@ impl<F> Guards<F> {
         let Some(Guard { thread, .. }) = self.guards.first() else { return Ok(()) };
         let leases: Vec<_> = self.iter().map(|guard| guard.guard.leases()).collect();
         thread.wait_for(async move {
-            let extending = leases.iter().map(|leases| leases.extend(leases.config.expiry));
+            let extending = leases.iter().map(|leases| leases.extend(leases.config.timing.expiry));
             together(extending).await.into_iter().collect()
         })
     }

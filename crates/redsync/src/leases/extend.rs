@@ -9,8 +9,8 @@ use crate::clock::until;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Claim, Extended, IfFree};
-use crate::options::AttemptConfig;
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld};
+use crate::settings::AttemptConfig;
 
 impl LeaseSet {
     /// Extends the leases to `expiry` from now on. Succeeds if a majority does so. Releases nothing if not.
@@ -63,7 +63,7 @@ impl LeaseSet {
     /// SAFETY RULE (protocol §10): the client does not know whether the lock was held all the time. So adopting it takes the votes
     /// that acquiring it takes.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
-        let Some(quarantine) = self.config.quarantine() else { return Ok(()) };
+        let Some(quarantine) = self.config.settings.quarantine else { return Ok(()) };
         let (mut votes, mut withheld) = (0, Vec::new());
         for (_, node) in self.core.nodes.iter().enumerate().filter(|(index, _)| self.is_granted_on(*index)) {
             let uptime = uptime_if(node.may_fail_over(), &**node, &self.config.claim.name).await;
@@ -103,10 +103,10 @@ impl LeaseSet {
         let now = self.core.clock.now();
         let (number, voters) = self.state().extend(IfFree::Leave, config.term(), now);
         async move {
-            let (clock, wait_for_all) = (&self.core.clock, config.wait_for_all);
+            let (clock, fail_fast) = (&self.core.clock, config.options().fail_fast);
             let mut ballot = self.extension(number, voters, &config, IfFree::Leave);
             // A caller whose lock is already lost waits only until the reason is certain.
-            while !ballot.is_decided(!wait_for_all || self.standing() == Standing::Lost) {
+            while !ballot.is_decided(fail_fast || self.standing() == Standing::Lost) {
                 ballot.next().await;
             }
             if ballot.is_reached() {
@@ -118,9 +118,9 @@ impl LeaseSet {
             let extended = match result {
                 Ok(()) if self.is_valid() => {
                     if self.is_to_be_repaired() {
-                        match wait_for_all {
-                            true => Arc::clone(self).repair(config).await,
-                            false => self.core.tasks.run(Arc::clone(self).repair(config)),
+                        match fail_fast {
+                            false => Arc::clone(self).repair(config).await,
+                            true => self.core.tasks.run(Arc::clone(self).repair(config)),
                         }
                     }
                     Ok(())
@@ -152,7 +152,7 @@ impl LeaseSet {
 
     fn is_to_be_repaired(&self) -> bool {
         // A single node is believed: no other could confirm what it has lost.
-        let is_wanted = self.config.repair_on_extend && self.core.quorum.nodes() > 1;
+        let is_wanted = self.config.options().repair_on_extend && self.core.quorum.nodes() > 1;
         // Before the fence is decided, the client would raise the other nodes to a wrong one.
         is_wanted && !self.is_to_be_fenced() && !self.state().is_granted_everywhere()
     }
@@ -177,12 +177,13 @@ impl LeaseSet {
         config: &AttemptConfig,
         if_free: IfFree,
     ) -> Answers<Extended> {
-        let (timeout, mut claim) = (config.request_timeout.as_duration(), config.claim.clone());
+        let (timeout, mut claim) = (config.timing.timeout, config.claim.clone());
         if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
             // The nodes have agreed on it.
             proposal.fence = fence;
         }
-        let beside = self.config.beside.clone().map(|beside| Claim { expiry: claim.expiry, ..beside });
+        let beside =
+            self.config.settings.beside.clone().map(|beside| Claim { expiry: claim.expiry, ..beside });
         self.core.ask(RequestKind::Extend, voters, timeout, move |node| {
             let (claim, beside) = (claim.clone(), beside.clone());
             async move {

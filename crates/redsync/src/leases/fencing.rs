@@ -15,7 +15,7 @@ impl LeaseSet {
     pub(crate) async fn agree_on_fence(self: &Arc<Self>, at_most: Duration) -> Result<(), Unfinished> {
         let Some(proposal) = self.config.claim.fence else { return Ok(()) };
         let began = self.core.clock.now();
-        let timeout = self.config.request_timeout.at_most(at_most).as_duration();
+        let timeout = self.config.timing.timeout.min(at_most);
         self.wait_for_lower(began + timeout.min(at_most / 2).min(self.remaining() / 2)).await;
         let mut silent = 0;
         for _ in 0..=2 * self.core.quorum.nodes() {
@@ -35,8 +35,7 @@ impl LeaseSet {
             events::fences_differ(&self.config.claim.name, number);
             let mut config = self.config.clone();
             config.claim.fence = Some(Proposal { fence: number, ..proposal });
-            config.request_timeout =
-                config.request_timeout.at_most(at_most.saturating_sub(self.since(began)));
+            config.timing.timeout = config.timing.timeout.min(at_most.saturating_sub(self.since(began)));
             // The client does not wait long for a silent node, unless the next number is far ahead: then the silent node could
             // spare the others from following it.
             let is_next_far_ahead = || match self.counted(silent + 1) {
@@ -46,7 +45,7 @@ impl LeaseSet {
             let left = at_most.saturating_sub(self.since(began)).min(self.remaining());
             let was_patient = is_next_far_ahead();
             let patience = match was_patient {
-                true => config.request_timeout.as_duration().min(left / 2),
+                true => config.timing.timeout.min(left / 2),
                 false => self.core.tickets.claim_window(),
             };
             // SAFETY RULE (protocol §9): the client raises counters by extending, which a node does for the holder only.

@@ -75,12 +75,12 @@ impl LeaseSet {
     /// Extends the leases of a guard that waited in the queue. If some of them do not count, they do after that. If the guard is
     /// not renewed, it starts with its full time: that is done in the background. A failure shows in the guard's end.
     pub(crate) async fn top_up(self: &Arc<Self>) {
-        let expiry = self.config.expiry;
+        let expiry = self.config.timing.expiry;
         let has_unconfirmed = self.state().has_unconfirmed();
         // If nodes must confirm pushed grants, they are doing so already.
         if has_unconfirmed && !(0..self.core.quorum.nodes()).any(|index| self.confirms_grants_of(index)) {
             let _ = self.extend(expiry).await;
-        } else if !self.config.renew && self.remaining() < self.config.trusted().mul_f64(0.9) {
+        } else if !self.config.options().renew && self.remaining() < self.config.trusted().mul_f64(0.9) {
             let leases = Arc::clone(self);
             self.core.tasks.run(async move { _ = leases.extend(expiry).await });
         }
@@ -174,13 +174,13 @@ impl LeaseSet {
         };
         let pause = (left / 3).mul_f64(share).max(Duration::from_millis(1));
         let at = now + pause;
-        let is_renewed = self.config.renew && self.capped_expiry(plan, at).is_some();
+        let is_renewed = self.config.options().renew && self.capped_expiry(plan, at).is_some();
         plan.renew_at = is_renewed.then_some(at);
     }
 
     /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would not prolong the guard.
     fn capped_expiry(&self, plan: &Plan, now: Instant) -> Option<Expiry> {
-        let Some(max_hold) = self.config.max_hold else { return Some(plan.expiry) };
+        let Some(max_hold) = self.config.options().max_hold else { return Some(plan.expiry) };
         let left = (plan.since + max_hold).saturating_since(now);
         if left >= plan.expiry.as_duration() {
             return Some(plan.expiry);
@@ -188,7 +188,7 @@ impl LeaseSet {
         let expiry = Expiry::new(left).ok()?;
         let end = now + self.config.retimed(expiry).ok()?.trusted();
         // A shorter expiry has a smaller allowance for drift, so the guard would end slightly later. That is not worth a request.
-        let is_gain = end > self.valid_until()? + self.config.drift.as_duration() * 2;
+        let is_gain = end > self.valid_until()? + self.config.timing.drift.as_duration() * 2;
         is_gain.then_some(expiry)
     }
 }
@@ -225,7 +225,7 @@ impl Kept for LeaseSet {
             return Due::Nothing;
         }
         plan.renewals = plan.renewals.wrapping_add(1);
-        let at_most = self.config.request_timeout.as_duration() * 2 + KEEPER_PATIENCE;
+        let at_most = self.config.timing.timeout * 2 + KEEPER_PATIENCE;
         plan.renewing = Some((plan.renewals, now + at_most));
         Due::Renewal
     }
@@ -244,7 +244,7 @@ impl Kept for LeaseSet {
             Standing::Lost => {
                 let lost = self.lost();
                 events::lost(&lost, self.held_for());
-                if let Some(hook) = &self.config.on_lost {
+                if let Some(hook) = &self.config.options().on_lost {
                     hook.call(&lost);
                 }
             }

@@ -30,11 +30,11 @@ use crate::events;
 use crate::lost::Signals;
 use crate::node::{ClientId, Node, Uptime};
 use crate::node_identities::Identities;
-use crate::options::{AttemptConfig, Defaults};
-use crate::protocol::leases::{LeaseTerm, Leases};
+use crate::protocol::leases::Leases;
 pub(crate) use crate::protocol::leases::{NextMove, Push, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Quorum, Withheld};
 use crate::service::{Deadline, Keeper, TaskTracker, Tickets};
+use crate::settings::{AttemptConfig, Defaults};
 
 /// What all locks of one [`Redsync`](crate::Redsync) share.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ pub(crate) struct LeaseSet {
 impl LeaseSet {
     /// A token that no node has.
     pub(crate) fn new(core: Arc<Core>, config: AttemptConfig) -> Arc<Self> {
-        let state = Mutex::new(Leases::new(core.quorum, config.quarantine()));
-        let plan = Mutex::new(Plan::new(config.expiry));
+        let state = Mutex::new(Leases::new(core.quorum, config.settings.quarantine));
+        let plan = Mutex::new(Plan::new(config.timing.expiry));
         Arc::new(Self {
             drawn: core.clock.now(),
             core,
@@ -315,12 +315,6 @@ impl Plan {
             haste: None,
             failure: None,
         }
-    }
-}
-
-impl AttemptConfig {
-    fn term(&self) -> LeaseTerm {
-        LeaseTerm { expiry: self.claim.expiry.as_duration(), trusted: self.trusted() }
     }
 }
 

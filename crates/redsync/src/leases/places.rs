@@ -67,7 +67,7 @@ impl LeaseSet {
     }
 
     pub(super) fn confirms_grants_of(&self, index: usize) -> bool {
-        self.config.confirm_grants || self.core.nodes[index].may_fail_over()
+        self.config.settings.confirm_grants || self.core.nodes[index].may_fail_over()
     }
 
     /// Returns what the waiting client does next.
@@ -97,6 +97,6 @@ impl LeaseSet {
 
     /// How often a waiter renews its place in the queue.
     pub(crate) fn refresh(&self) -> Duration {
-        self.config.expiry.as_duration() / 3
+        self.config.timing.expiry.as_duration() / 3
     }
 }

@@ -17,7 +17,7 @@ impl LeaseSet {
     pub(crate) async fn release(self: &Arc<Self>) -> Result<(), Error> {
         let now = self.core.enter()?;
         let mut ballot = self.ask_to_release(false, now);
-        ballot.decide(!self.config.wait_for_all).await;
+        ballot.decide(self.config.options().fail_fast).await;
         let result = ballot.result(&self.config.claim.name);
         if self.state().is_open() {
             let leases = Arc::clone(self);
@@ -87,7 +87,7 @@ impl LeaseSet {
     ///
     /// The delay is for what the client did before it lost the lock. So nothing may open the lock earlier.
     pub(crate) fn stays_closed(self: &Arc<Self>) -> bool {
-        let stays_closed = !self.config.lock_delay.is_zero();
+        let stays_closed = !self.config.options().lock_delay.unwrap_or_default().is_zero();
         if stays_closed {
             self.hand_on();
         }
@@ -97,7 +97,7 @@ impl LeaseSet {
     /// Ends the guard if its lock must stay closed for longer. `None` if it need not, or if the client does not hold the lock.
     /// The lock must then be released in the usual way.
     pub(crate) fn begin_closing(self: &Arc<Self>) -> Option<Closing> {
-        let until = self.held_since() + self.config.hold_at_least?;
+        let until = self.held_since() + self.config.options().hold_at_least?;
         let now = self.core.clock.now();
         if until <= now {
             return None;
@@ -185,12 +185,12 @@ impl LeaseSet {
     ) -> Ballot<Released, impl Hear<Released> + use<>> {
         let asked = self.state().release(only_known, now);
         self.end_keeping();
-        let timeout = self.config.request_timeout.as_duration();
+        let timeout = self.config.timing.timeout;
         let answers = self.core.ask(RequestKind::Release, asked.iter().copied(), timeout, |node| {
             let leases = Arc::clone(self);
             async move {
                 let claim = &leases.config.claim;
-                node.release(&claim.name, &claim.token, leases.config.succession).await
+                node.release(&claim.name, &claim.token, leases.config.options().succession).await
             }
         });
         let mut release = Release { leases: Arc::clone(self), asked };
@@ -258,13 +258,13 @@ impl Closing {
             let shared = Arc::clone(leases);
             let hear = move |index, returned: Returned<_>| shared.vote_of(index, returned?);
             let mut ballot = self.send().ballot(Operation::Unlock, hear);
-            ballot.decide(!leases.config.wait_for_all).await;
+            ballot.decide(leases.config.options().fail_fast).await;
             decided(ballot.result(&leases.config.claim.name));
             ballot.finish().await;
             unsent.was_sent = true;
             if self.may_be_overtaken {
                 // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
-                core.clock.sleep_until(core.clock.now() + leases.config.request_timeout.as_duration()).await;
+                core.clock.sleep_until(core.clock.now() + leases.config.timing.timeout).await;
                 self.send().finish().await;
             }
         });

@@ -9,8 +9,8 @@ use crate::events::RequestKind;
 use crate::leases::Core;
 use crate::mutex::Mutex;
 use crate::node::{Claim, Holder, Node, NodeFault, Succession, TimeLeft, Uptime};
-use crate::options::AttemptConfig;
 use crate::protocol::{Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, Token};
+use crate::settings::AttemptConfig;
 
 /// The marks of one job.
 #[derive(Debug)]
@@ -59,16 +59,18 @@ impl Marks {
             settings.config(core.clock.wall_micros(), || core.tickets.time(&core.clock, core.clock.now()))?;
         // Refuses a name that leaves no room for the mark's.
         period.mark_of(&settings.name, u64::MAX)?;
-        Ok(Self { core, job: settings.name, period, config, at_most_once, runs_if_unknown })
+        Ok(Self { core, job: settings.name.clone(), period, config, at_most_once, runs_if_unknown })
     }
 
     /// Returns whether the job is to be done; or for a caller that holds the lock, whether it was when the caller `came`. Such a caller
     /// goes on asking for the expiry if too few nodes tell.
     pub(super) async fn ask(&self, came: Option<Instant>) -> Result<Answer, Error> {
-        let end = self.core.enter()? + came.map_or(Duration::ZERO, |_| self.config.expiry.as_duration());
+        let end =
+            self.core.enter()? + came.map_or(Duration::ZERO, |_| self.config.timing.expiry.as_duration());
         loop {
             let (mut votes, mut errors, mut time) = (Vec::new(), Vec::new(), Duration::ZERO);
-            let (job, period, is_guarded) = (self.job.clone(), self.period, self.config.restart_guard);
+            let (job, period, is_guarded) =
+                (self.job.clone(), self.period, self.config.settings.restart_guard);
             let mut answers =
                 self.core.ask(RequestKind::Look, self.core.everyone(), self.timeout(), |node| {
                     let job = job.clone();
@@ -114,7 +116,7 @@ impl Marks {
 
     /// Records a run that `began` then: writes its mark to a majority of nodes. Tries for as long as the expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
-        let end = self.core.enter()? + self.config.expiry.as_duration();
+        let end = self.core.enter()? + self.config.timing.expiry.as_duration();
         loop {
             let ago = self.core.clock.now().saturating_since(began);
             let (job, period, mut claim) = (self.job.clone(), self.period, self.config.claim.clone());
@@ -139,7 +141,7 @@ impl Marks {
     }
 
     fn timeout(&self) -> Duration {
-        self.config.request_timeout.as_duration() * REQUESTS
+        self.config.timing.timeout * REQUESTS
     }
 
     fn node_name(&self, index: usize) -> String {

@@ -5,7 +5,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::seq::index;
@@ -13,7 +12,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::mark::Mark;
-use crate::attempt::attempt;
+use crate::call::Call;
 use crate::caller::Caller;
 use crate::error::{Error, ErrorKind, Operation};
 use crate::guard::Guard;
@@ -21,34 +20,26 @@ use crate::guards::{Guards, together};
 use crate::inspection::LockState;
 use crate::leases::Core;
 use crate::mutex::{Acquiring, at_the_limit};
-use crate::options::{LockOptions, Settings};
-use crate::protocol::{Instant, InvalidOption, LockName, Slots, Ticket};
+use crate::options::LockOptions;
+use crate::protocol::{Instant, InvalidOption, LockName, Slots};
 use crate::redsync::Redsync;
-use crate::service::Waiters;
-use crate::wait::{Patience, Waiting};
+use crate::settings::Settings;
+use crate::wait::{Patience, Way};
 use crate::waiting::wait_in_queue;
 
 /// One call for permits.
-pub(super) struct Call {
-    core: Arc<Core>,
-    waiters: Arc<Waiters>,
-    caller: Caller,
-    began: Instant,
-    end: Option<Instant>,
-    /// The place of this call in every queue.
-    ticket: Ticket,
+pub(super) struct Collecting {
+    call: Call,
     slots: Slots,
     permits: usize,
     mark: Mark,
-    door: Settings,
+    door: Arc<Settings>,
     /// Those of each slot, but for its name.
     slot: Settings,
     acquiring: Acquiring,
-    /// True once the caller has its permits. The program's `on_lost` is not called before.
-    is_complete: Arc<AtomicBool>,
 }
 
-impl Call {
+impl Collecting {
     /// A call for `permits` of `slots`. `checked` makes settings for the semaphore's name from options.
     pub(super) fn begin(
         redsync: &Redsync,
@@ -62,76 +53,54 @@ impl Call {
             let reason = format!("{permits} is not between 1 and the number of slots, {}", slots.number());
             return Err(InvalidOption::new("permits", reason).into());
         }
-        let is_complete = Arc::new(AtomicBool::new(false));
-        options.on_lost = options.on_lost.map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
+        let call = Call::begin(&redsync.waiters, caller, &mut options)?;
         let mut slot = checked(options.clone())?;
         // The door is held as long as it takes, and released at once. Who loses it starts again. So its lease may be short, and
         // then a crashed caller keeps the others out for no longer than that.
         let is_short = slot.expiry() <= DOOR;
         let door = LockOptions {
-            expiry: if is_short { options.expiry } else { Some(DOOR) },
+            expiry: if is_short { options.expiry } else { DOOR },
             // Nodes get as much time to answer as for a slot.
             timeout_factor: match is_short {
                 true => options.timeout_factor,
-                false => Some(slot.request_timeout().as_duration().div_duration_f64(DOOR)),
+                false => Some(slot.timeout().div_duration_f64(DOOR)),
             },
             on_lost: None,
-            keeps_by_hand: false,
+            renew: true,
             max_hold: None,
             hold_at_least: None,
             lock_delay: None,
             ..options
         };
-        let mut door = checked(door)?.fenced(false);
-        door.outage = slot.expiry();
+        let mut door = checked(door)?;
+        (door.is_fenced, door.outage) = (false, slot.expiry());
         let mark = Mark::of(&slot, slots)?;
         slot.beside = Some(mark.claim());
         // Refuses a name that leaves no room for those of the slots.
         slot.name.slot(Slots::MOST)?;
-        let (core, waiters) = (Arc::clone(&redsync.core), Arc::clone(&redsync.waiters));
-        let began = core.enter()?;
-        let end = match slot.patience {
-            Patience::UpTo(limit) => Some(began + limit),
-            Patience::Tries(_) | Patience::Unbounded => None,
-        };
-        let ticket = core.tickets.draw(&core.clock, began);
-        let acquiring = Acquiring::begin(&core, &slot.name, began);
-        Ok(Self {
-            waiters,
-            caller: caller.unwrap_or_else(Caller::current),
-            began,
-            end,
-            ticket,
-            slots,
-            permits: permits as usize,
-            mark,
-            door,
-            slot,
-            acquiring,
-            is_complete,
-            core,
-        })
+        let acquiring = Acquiring::begin(&call.core, &slot.name, call.began);
+        Ok(Self { call, slots, permits: permits as usize, mark, door: Arc::new(door), slot, acquiring })
     }
 
     /// Waits for the permits.
     pub(super) async fn acquire(self) -> Result<Guards, Error> {
-        match self.slot.waiting {
-            Waiting::InQueue => {}
-            Waiting::Polling(_) if self.slot.patience == Patience::Tries(1) => {
+        match self.slot.way {
+            Way::InQueue => {}
+            Way::Polling(_) if self.slot.patience == Patience::Tries(1) => {
                 return self.try_acquire().await;
             }
-            Waiting::Polling(_) => {
+            Way::Polling(_) => {
                 let reason = "callers of a semaphore wait in the queue; set a time, or use try_acquire";
                 return self.end(Err(InvalidOption::new("wait", reason).into()));
             }
         }
-        let collected = self.marked(self.collect(), self.end).await;
+        let collected = self.marked(self.collect(), self.call.end).await;
         self.end(collected)
     }
 
     /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is free.
     pub(super) async fn try_acquire(self) -> Result<Guards, Error> {
-        let tried = self.marked(self.take_free(), Some(self.began)).await;
+        let tried = self.marked(self.take_free(), Some(self.call.began)).await;
         self.end(tried)
     }
 
@@ -145,8 +114,8 @@ impl Call {
         let both = async {
             tokio::select! {
                 biased;
-                both = Self::both(collecting, self.mark.renew(&self.core, until)) => both,
-                error = self.mark.keep(&self.core) => Err(error),
+                both = Self::both(collecting, self.mark.renew(&self.call.core, until)) => both,
+                error = self.mark.keep(&self.call.core) => Err(error),
             }
         };
         Box::pin(both.instrument(span)).await
@@ -185,10 +154,7 @@ impl Call {
                 return self.acquiring.end(Err(error)).map(Guards::from);
             }
         };
-        // First, so that a loss is reported from the moment at which the keeper can notice it.
-        self.is_complete.store(true, Ordering::Relaxed);
-        held.keep_together(self.caller);
-        let mut guards = held.into_vec();
+        let mut guards = self.call.complete(held);
         guards.sort_by_key(|guard| guard.name().slot_number());
         let first = self.acquiring.end(Ok(guards.remove(0)))?;
         let others = guards.into_iter().map(Guard::announced);
@@ -208,10 +174,8 @@ impl Call {
     }
 
     async fn collect(&self) -> Result<Guards, Error> {
-        // While callers of this process wait for the door, asking for it is in vain.
-        if !self.waiters.is_contended(&self.door.name, || self.began) {
-            let (door, (held, failure)) =
-                tokio::join!(self.ask(self.door.clone()), self.ask_for(self.drawn()));
+        if !self.call.is_contended(&self.door) {
+            let (door, (held, failure)) = tokio::join!(self.call.ask(&self.door), self.ask_for(self.drawn()));
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if error.remedy().is_some() => return Err(error),
@@ -243,7 +207,7 @@ impl Call {
             self.look_for_free(&mut held).await;
         }
         // The nodes have just granted the door. If they get no time to answer for the slots, they have not failed.
-        let is_cut_short = self.time_left() < self.slot.request_timeout().as_duration();
+        let is_cut_short = self.call.time_left() < self.slot.timeout();
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
             let name = self.slot.name.slot(slot)?;
@@ -288,10 +252,6 @@ impl Call {
         Error::Taken { name: self.slot.name.clone(), operation: Operation::Lock, nodes: Vec::new() }
     }
 
-    fn time_left(&self) -> Duration {
-        self.end.map_or(Duration::MAX, |end| end.saturating_since(self.core.clock.now()))
-    }
-
     /// As many slots as the caller needs, at random.
     fn drawn(&self) -> Vec<u32> {
         let drawn = index::sample(&mut rand::rng(), self.slots.number() as usize, self.permits);
@@ -309,8 +269,8 @@ impl Call {
             }
             let mut looks = JoinSet::new();
             for slot in 0..self.slots.number() {
-                let (core, name) = (Arc::clone(&self.core), self.slot.name.slot(slot).ok()?);
-                let timeout = self.slot.request_timeout().as_duration().min(self.time_left());
+                let (core, name) = (Arc::clone(&self.call.core), self.slot.name.slot(slot).ok()?);
+                let timeout = self.slot.timeout().min(self.call.time_left());
                 looks.spawn(async move { (slot, is_free(&core, name, timeout).await) });
             }
             let mut free = Vec::new();
@@ -331,7 +291,7 @@ impl Call {
 
     /// Asks for these slots at once. Returns those that are free, and the first failure that does not mean that a slot is taken.
     async fn ask_for(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
-        let ask = async |slot: u32| self.ask(self.slot.named(self.slot.name.slot(slot)?)).await;
+        let ask = async |slot: u32| self.call.ask(&self.slot.named(self.slot.name.slot(slot)?)).await;
         let asked = slots.into_iter().map(ask);
         let (mut granted, mut failure) = (Guards::of(Vec::new()), None);
         for answer in together(asked).await {
@@ -344,15 +304,13 @@ impl Call {
         (granted, failure)
     }
 
-    /// Asks for one lock, without waiting.
-    async fn ask(&self, settings: Settings) -> Result<Guard, Error> {
-        let config = settings.config(self.core.clock.wall_micros(), || self.ticket)?;
-        attempt(&self.core, config, self.time_left()).await
-    }
-
     /// Waits for one lock in its queue.
-    fn wait_for(&self, settings: Settings) -> impl Future<Output = Result<Guard, Error>> + Send + 'static {
-        let (waiters, ticket, began, end) = (Arc::clone(&self.waiters), self.ticket, self.began, self.end);
+    fn wait_for(
+        &self,
+        settings: Arc<Settings>,
+    ) -> impl Future<Output = Result<Guard, Error>> + Send + 'static {
+        let (waiters, ticket, began, end) =
+            (Arc::clone(&self.call.waiters), self.call.ticket, self.call.began, self.call.end);
         async move {
             let locked = wait_in_queue(&waiters, &settings, Some(ticket), began, end, &mut 0).await;
             locked.map_err(|error| match end {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use crate::error::{Error, NodeError};
 use crate::leases::Core;
 use crate::node::{Acquired, Claim, Proposal};
-use crate::options::Settings;
 use crate::protocol::{Fence, Instant, InvalidOption, LockName, Slots};
+use crate::settings::Settings;
 
 /// The mark of one semaphore.
 pub(super) struct Mark {
@@ -30,7 +30,7 @@ impl Mark {
         let mut claim = named.config_for(slots.token()?, None).claim;
         // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
-        let (timeout, patience) = (settings.request_timeout().as_duration(), settings.expiry());
+        let (timeout, patience) = (settings.timeout(), settings.expiry());
         Ok(Self { semaphore: settings.name.clone(), slots, claim, timeout, patience })
     }
 

@@ -78,7 +78,7 @@ impl Queue {
         let waiting = self.lock().waiters.get(&grant.token).map(|entry| Arc::clone(&entry.waiting));
         let Some(waiting) = waiting else { return false };
         // If the uptime is not available at once, the grant stays unconfirmed, and the driver asks the node.
-        let uptime = match waiting.leases.config.restart_guard {
+        let uptime = match waiting.leases.config.settings.restart_guard {
             true => match core.nodes[index]
                 .uptime(&grant.name)
                 .as_mut()

@@ -28,9 +28,9 @@ impl Request {
     pub(super) fn new(core: &Core, index: usize, what: RequestKind, asked: Vec<PlaceRequest>) -> Self {
         let place = |asked: &PlaceRequest| asked.waiting.leases.place(asked.ticket, asked.number);
         let places: Vec<Place> = asked.iter().map(place).collect();
-        let timeout = asked.iter().map(|asked| asked.waiting.leases.config.request_timeout.as_duration());
+        let timeout = asked.iter().map(|asked| asked.waiting.leases.config.timing.timeout);
         let timeout = timeout.max().unwrap_or_default();
-        let is_guarded = asked.iter().any(|asked| asked.waiting.leases.config.restart_guard);
+        let is_guarded = asked.iter().any(|asked| asked.waiting.leases.config.settings.restart_guard);
         let (node, client) = (Arc::clone(&core.nodes[index]), core.client.clone());
         let deadline = core.clock.sleep_until(core.clock.now() + timeout);
         let returned = async move {

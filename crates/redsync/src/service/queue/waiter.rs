@@ -77,7 +77,7 @@ impl Waiter {
             // A majority has granted, and the answer to a yield is still missing. It arrives soon.
             return Ok(now + leases.refresh());
         }
-        let (outage, quorum) = (leases.config.outage, leases.core.quorum);
+        let (outage, quorum) = (leases.config.settings.outage, leases.core.quorum);
         let (remedy, lost_at) = {
             let state = self.queue.lock();
             let failing = state.views.iter().filter_map(|view| view.failing.as_ref());

@@ -1,0 +1,235 @@
+//! A lock's options once they are checked, and what one attempt adds to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::identity::{drawn_reader_token, drawn_token};
+use crate::node::Claim;
+use crate::options::{LockOptions, TokenFn};
+use crate::protocol::leases::LeaseTerm;
+use crate::protocol::{
+    Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload, Proposal,
+    Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
+};
+use crate::wait::{Patience, Way};
+
+/// The options of one lock, and what follows from them and from the [`Defaults`].
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) name: LockName,
+    pub(crate) options: LockOptions,
+    pub(crate) is_fenced: bool,
+    pub(crate) is_shared: bool,
+    /// Another lease, which each extension of the lock prolongs, too. Nothing depends on the answer.
+    pub(crate) beside: Option<Claim>,
+    /// How long a waiter goes on while too few nodes answer.
+    pub(crate) outage: Duration,
+    pub(crate) patience: Patience,
+    pub(crate) way: Way,
+    pub(crate) restart_guard: bool,
+    pub(crate) confirm_grants: bool,
+    /// How long the votes of a restarted node are withheld, if they are.
+    pub(crate) quarantine: Option<Quarantine>,
+    max_expiry: Option<Expiry>,
+    timing: Timing,
+    owner: OwnerLabel,
+    payload: Option<Payload>,
+}
+
+impl Settings {
+    /// Checks `options`, for the exclusive lock without fences that is called `name`.
+    pub(crate) fn new(
+        name: LockName,
+        options: LockOptions,
+        process: &OwnerLabel,
+        defaults: &Defaults,
+    ) -> Result<Self, InvalidOption> {
+        let restart_guard = options.restart_guard.unwrap_or(defaults.restart_guard);
+        let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
+        let timing = Timing::of(Expiry::new(options.expiry)?, &options, max_expiry)?;
+        let (patience, way) = options.wait.checked()?;
+        options.check_times(timing.expiry)?;
+        Ok(Self {
+            name,
+            is_fenced: false,
+            is_shared: false,
+            beside: None,
+            outage: timing.expiry.as_duration(),
+            patience,
+            way,
+            restart_guard,
+            confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
+            quarantine: restart_guard.then(|| options.quarantine(timing, max_expiry)),
+            max_expiry,
+            timing,
+            owner: options.owner.as_ref().map_or_else(|| Ok(process.clone()), OwnerLabel::new)?,
+            payload: options.payload.as_ref().map(Payload::new).transpose()?,
+            options,
+        })
+    }
+
+    /// The same settings for the lock called `name`.
+    pub(crate) fn named(&self, name: LockName) -> Arc<Self> {
+        Arc::new(Self { name, ..self.clone() })
+    }
+
+    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. The token shows `wall_micros`, the time.
+    ///
+    /// SAFETY RULE (protocol §3): a token belongs to one attempt; each call draws a new one.
+    pub(crate) fn config(
+        self: &Arc<Self>,
+        wall_micros: u64,
+        ticket: impl FnOnce() -> Ticket,
+    ) -> Result<AttemptConfig, Error> {
+        let token = match &self.options.token_fn {
+            None => {
+                let draw = if self.is_shared { drawn_reader_token } else { drawn_token };
+                let token = draw(&self.owner, wall_micros / 1_000, self.options.renew);
+                self.payload.as_ref().map_or_else(|| token.clone(), |payload| token.with_payload(payload))
+            }
+            Some(TokenFn(function)) => Token::from_text(function())?,
+        };
+        // SAFETY RULE (protocol §14): nodes tell readers from others by their tokens.
+        if token.is_shared() != self.is_shared {
+            let reason = match self.is_shared {
+                true => "a reader's must be made by `node::drawn_reader_token`",
+                false => "it is a reader's, and this lock is exclusive",
+            };
+            return Err(InvalidOption::new("token", reason).into());
+        }
+        let fence = self.is_fenced.then(|| ticket().into());
+        Ok(self.config_for(token, fence))
+    }
+
+    /// The configuration for `token`, which has the lock already or asks for it with `fence`.
+    pub(crate) fn config_for(self: &Arc<Self>, token: Token, fence: Option<Fence>) -> AttemptConfig {
+        let mut claim = Claim::new(self.name.clone(), token, self.timing.lease);
+        let retention = self.options.fence_retention.unwrap_or(Proposal::DEFAULT_RETENTION);
+        claim.fence = fence.map(|fence| Proposal::new(fence, retention.max(claim.expiry.as_duration())));
+        AttemptConfig { settings: Arc::clone(self), claim, timing: self.timing }
+    }
+
+    pub(crate) const fn expiry(&self) -> Duration {
+        self.timing.expiry.as_duration()
+    }
+
+    pub(crate) const fn timeout(&self) -> Duration {
+        self.timing.timeout
+    }
+}
+
+/// What one attempt asks for.
+#[derive(Clone, Debug)]
+pub(crate) struct AttemptConfig {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) claim: Claim,
+    pub(crate) timing: Timing,
+}
+
+impl AttemptConfig {
+    /// The same configuration with another expiry.
+    pub(crate) fn retimed(&self, expiry: Expiry) -> Result<Self, Error> {
+        let timing = Timing::of(expiry, self.options(), self.settings.max_expiry)?;
+        let mut claim = Claim { expiry: timing.lease, ..self.claim.clone() };
+        if let Some(proposal) = &mut claim.fence {
+            proposal.retention = proposal.retention.max(timing.lease.as_duration());
+        }
+        Ok(Self { settings: Arc::clone(&self.settings), claim, timing })
+    }
+
+    pub(crate) fn options(&self) -> &LockOptions {
+        &self.settings.options
+    }
+
+    /// How long a lease is trusted after its request was sent: the expiry less the drift allowance.
+    pub(crate) fn trusted(&self) -> Duration {
+        LeaseEnds::trusted(self.timing.expiry, self.timing.drift)
+    }
+
+    pub(crate) fn term(&self) -> LeaseTerm {
+        LeaseTerm { expiry: self.timing.lease.as_duration(), trusted: self.trusted() }
+    }
+}
+
+/// An expiry, and the times that follow from it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    /// How long the client trusts a lease, but for the drift allowance.
+    pub(crate) expiry: Expiry,
+    /// How long the nodes keep a lease: for the expiry and the lock delay.
+    lease: Expiry,
+    pub(crate) drift: Drift,
+    /// How long a node may take to answer.
+    pub(crate) timeout: Duration,
+}
+
+impl Timing {
+    /// SAFETY RULE (protocol §10): no lease is longer than the restart guard of other clients assumes.
+    fn of(expiry: Expiry, options: &LockOptions, max_expiry: Option<Expiry>) -> Result<Self, InvalidOption> {
+        let lock_delay = options.lock_delay.unwrap_or_default();
+        let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay))
+            .map_err(|_| InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms"))?;
+        if let Some(most) = max_expiry.filter(|most| lease > *most) {
+            let with_delay = if lock_delay.is_zero() { "" } else { " with lock_delay" };
+            let reason = format!(
+                "{lease}{with_delay} is longer than max_expiry, {most}: after a failover, nodes wait only for that long; \
+                 renewed guards need no long expiry"
+            );
+            return Err(InvalidOption::new("expiry", reason));
+        }
+        let factor = options.timeout_factor.map_or(Ok(TimeoutFactor::default()), TimeoutFactor::new)?;
+        let timeout = RequestTimeout::of(expiry, factor).as_duration();
+        Ok(Self { expiry, lease, drift: options.drift(expiry)?, timeout })
+    }
+}
+
+impl LockOptions {
+    /// A counter that starts anew starts at the clock's time. Clocks may differ by a second, so this leaves a margin.
+    const LEAST_RETENTION: Duration = Duration::from_secs(10);
+
+    fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
+        Drift::of(expiry, self.drift_factor.map_or(Ok(DriftFactor::default()), DriftFactor::new)?)
+    }
+
+    /// SAFETY RULE (protocol §10): a node votes when it can have forgotten nothing that still keeps this lock closed. The other clients
+    /// have the same options.
+    fn quarantine(&self, timing: Timing, max_expiry: Option<Expiry>) -> Quarantine {
+        let lease = max_expiry.unwrap_or(timing.lease);
+        let hold = self.hold_at_least.and_then(|hold| Expiry::new(hold).ok());
+        let longest = hold.map_or(lease, |hold| hold.max(lease));
+        Quarantine::of(longest, self.drift(longest).unwrap_or(timing.drift))
+    }
+
+    /// Checks the times that depend on the expiry, or on each other.
+    fn check_times(&self, expiry: Expiry) -> Result<(), InvalidOption> {
+        let (option, reason) = match (self.max_hold, self.hold_at_least, self.fence_retention) {
+            (Some(most), ..) if most < expiry.as_duration() => (
+                "max_hold",
+                format!(
+                    "{most:?} is shorter than the expiry, {expiry}; the first lease lasts as long as that"
+                ),
+            ),
+            (Some(most), Some(least), _) if least > most => {
+                ("hold_at_least", format!("{least:?} is longer than max_hold, {most:?}"))
+            }
+            (_, Some(least), _) if least > Expiry::MAX.as_duration() => {
+                ("hold_at_least", format!("{} s is longer than the longest expiry, 2^53 ms", least.as_secs()))
+            }
+            (.., Some(kept)) if kept < Self::LEAST_RETENTION.max(expiry.as_duration()) => {
+                ("fence_retention", format!("{kept:?} is shorter than the expiry, {expiry}, or than 10 s"))
+            }
+            _ => return Ok(()),
+        };
+        Err(InvalidOption::new(option, reason))
+    }
+}
+
+/// The options of all locks without options of their own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Defaults {
+    pub(crate) restart_guard: bool,
+    /// The longest expiry of any client, if there is such a limit.
+    pub(crate) max_expiry: Option<Expiry>,
+    pub(crate) confirm_grants: bool,
+}
