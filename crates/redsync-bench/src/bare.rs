@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
-use redsync_testkit::RedisServer;
 
 /// The baseline: redsync's commands through one multiplexed connection for each server.
 #[derive(Clone)]
@@ -21,11 +20,11 @@ if holder then return {holder, redis.call('PTTL', KEYS[1])} end
 return 0";
 
 impl Bare {
-    pub(crate) async fn connect(servers: &[RedisServer]) -> redis::RedisResult<Self> {
+    pub(crate) async fn connect(urls: &[String]) -> redis::RedisResult<Self> {
         let release = redis::Script::new(RELEASE);
         let mut connections = Vec::new();
-        for server in servers {
-            let client = redis::Client::open(format!("{}?protocol=resp3", server.url()))?;
+        for url in urls {
+            let client = redis::Client::open(format!("{url}?protocol=resp3"))?;
             let tcp = client.get_connection_info().tcp_settings().clone().set_nodelay(true);
             let info = client.get_connection_info().clone().set_tcp_settings(tcp);
             // Without the crate's timer around each command, to be as fast as possible.

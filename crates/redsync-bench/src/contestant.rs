@@ -44,7 +44,12 @@ impl Contestant {
 
     /// The baseline: redsync's commands through the bare redis crate.
     pub(crate) async fn floor(servers: &[RedisServer]) -> redis::RedisResult<Self> {
-        Ok(Self { name: "floor".into(), client: Client::Bare(Bare::connect(servers).await?) })
+        Ok(Self {
+            name: "floor".into(),
+            client: Client::Bare(
+                Bare::connect(&servers.iter().map(RedisServer::url).collect::<Vec<_>>()).await?,
+            ),
+        })
     }
 
     /// A library of another language.

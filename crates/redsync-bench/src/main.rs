@@ -4,6 +4,7 @@ mod bare;
 mod command;
 mod contend;
 mod contestant;
+mod cost;
 mod driver;
 mod faulty;
 mod floor;
@@ -49,6 +50,10 @@ struct Arguments {
 enum Measurement {
     /// Uncontended lock and unlock: pairs per second, and the time of a pair.
     Pairs(pairs::Options),
+    /// Instructions and allocations of a pair, counted by valgrind.
+    Cost(cost::Options),
+    #[command(hide = true)]
+    Counted(cost::Counted),
     /// Pairs with fences, beside pairs without.
     Fenced(rounds::Rounds),
     /// Pairs with hung, slow and dead nodes, beside pairs on healthy nodes.
@@ -80,8 +85,9 @@ enum Runtime {
 }
 
 /// What `all` runs.
-const SHORT: [&str; 9] = [
+const SHORT: [&str; 10] = [
     "pairs --rounds 5 --millis 400",
+    "cost",
     "fenced --rounds 5 --millis 400",
     "faulty --rounds 5 --millis 400",
     "scale --rounds 3 --millis 400",
@@ -118,6 +124,8 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
     match measurement {
         Measurement::Pairs(options) => pairs::measure(options, report).await,
         Measurement::Fenced(rounds) => pairs::measure(&pairs::Options::fenced(*rounds), report).await,
+        Measurement::Cost(options) => cost::measure(options, report).await,
+        Measurement::Counted(counted) => counted.run().await,
         Measurement::Faulty(options) => faulty::measure(options, report).await,
         Measurement::Scale(options) => scale::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,

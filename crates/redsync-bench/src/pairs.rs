@@ -30,7 +30,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Beside {
-    /// Unfenced locks beside the same commands through the bare redis crate
+    /// Unfenced locks beside rslock, and the same commands through the bare redis crate
     Floor,
     /// Fenced locks beside unfenced locks
     Unfenced,
@@ -50,7 +50,9 @@ impl Options {
 /// Runs the measurement and prints a row for each number of nodes and tasks.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let (measurement, heading) = match options.beside {
-        Beside::Floor => ("pairs", "uncontended pairs of lock and unlock, beside the bare redis crate"),
+        Beside::Floor => {
+            ("pairs", "uncontended pairs of lock and unlock, beside rslock and the bare redis crate")
+        }
         Beside::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
         Beside::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
         Beside::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
@@ -66,22 +68,26 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         };
         let plain = Redsync::connect(servers.iter().map(RedisServer::url)).await?;
         let contestants = match options.beside {
-            Beside::Floor => [Contestant::redsync("redsync", &plain), Contestant::floor(&servers).await?],
+            Beside::Floor => vec![
+                Contestant::redsync("redsync", &plain),
+                Contestant::rslock(&servers),
+                Contestant::floor(&servers).await?,
+            ],
             Beside::Unfenced => {
-                [Contestant::fenced("fenced", &plain), Contestant::redsync("redsync", &plain)]
+                vec![Contestant::fenced("fenced", &plain), Contestant::redsync("redsync", &plain)]
             }
-            Beside::Independent => [
+            Beside::Independent => vec![
                 Contestant::redsync("failover", &with("?failover=0s", &servers)?),
                 Contestant::redsync("redsync", &plain),
             ],
-            Beside::Unconfirmed => [
+            Beside::Unconfirmed => vec![
                 Contestant::redsync("replicas", &with("?failover=0s&replicas=1", &servers)?),
                 Contestant::redsync("redsync", &plain),
             ],
         };
         for &tasks in &options.tasks {
             let cells = [("nodes", json!(nodes)), ("tasks", json!(tasks))];
-            let contest = Contest { servers: &servers, contestants: &contestants.each_ref() };
+            let contest = Contest { servers: &servers, contestants: &contestants.iter().collect::<Vec<_>>() };
             options.rounds.compare(report, &cells, contest, tasks, tasks).await?;
         }
         drop(replicas);

@@ -16,6 +16,7 @@ fn base(name: &'static str, words: &'static str, nodes: u8, clients: Vec<Role>) 
         hurry: 0,
         is_fenced: false,
         confirms: false,
+        deletes: false,
         faults: NO_FAULTS,
         prelude: Vec::new(),
         search: Search::Exhaustive,
@@ -65,6 +66,31 @@ pub(crate) fn all() -> Vec<Configuration> {
             faults: Faults { delays: 2, crashes: 1, ..NO_FAULTS },
             sights: &["holds", "gets a lease by hand-over", "loses"],
             ..base("one-crashes", "one node, two clients that wait, one of which crashes", 1, vec![waits; 2])
+        },
+        Configuration {
+            deletes: true,
+            is_fenced: true,
+            ticks: 2,
+            faults: Faults { delays: 1, ..NO_FAULTS },
+            sights: &["gets a lease by hand-over", "agrees on a second fence"],
+            ..base(
+                "one-deletes",
+                "one node, releases without a script, a waiter and two clients that try",
+                1,
+                vec![tries, waits, tries],
+            )
+        },
+        Configuration {
+            deletes: true,
+            ticks: 2,
+            faults: Faults { delays: 1, breaks: 1, ..NO_FAULTS },
+            sights: &["gets a lease by hand-over"],
+            ..base(
+                "one-deletes-breaks",
+                "the same with one client that tries, and a connection that breaks",
+                1,
+                vec![tries, waits],
+            )
         },
         Configuration {
             confirms: true,

@@ -5,7 +5,7 @@ use stateright::Property;
 use crate::client::{Attempt, Phase};
 use crate::configuration::Configuration;
 use crate::ending;
-use crate::node::{Extended, Told};
+use crate::node::{Extended, Look, Told};
 use crate::time::instant_at;
 use crate::wire::{Said, What};
 use crate::world::{State, World};
@@ -13,13 +13,14 @@ use crate::world::{State, World};
 type Condition = fn(&World, &State) -> bool;
 
 /// What must hold in every state. The last looks ahead; the others look at one state, cheapest first.
-const ALWAYS: [(&str, Condition); 9] = [
+const ALWAYS: [(&str, Condition); 10] = [
     ("one client holds at a time", one_client_holds),
     ("no client trusts a lease beyond its end", no_lease_is_trusted_beyond_its_end),
     ("loss is final", loss_is_final),
     ("fences grow", fences_grow),
     ("no node has a token that has ended", ended_tokens_are_gone),
     ("unwanted grants are released", unwanted_grants_are_released),
+    ("a release leaves no waiter before a free lock", releases_serve_waiters),
     ("no dead waiter gets a lease", no_dead_waiter_gets_a_lease),
     ("no reader passes a waiting writer", |_, state| !state.has_passed),
     ("every waiter gets the lock, and nothing is left", ending::all_ends_well),
@@ -70,7 +71,7 @@ pub(crate) fn of(configuration: &Configuration) -> Vec<Property<World>> {
 
 /// True if `state` itself breaks a property.
 pub(crate) fn is_broken(world: &World, state: &State) -> bool {
-    ALWAYS[..8].iter().any(|(_, condition)| !condition(world, state))
+    ALWAYS[..ALWAYS.len() - 1].iter().any(|(_, condition)| !condition(world, state))
 }
 
 /// SAFETY: mutual exclusion. At most one caller has a guard that it believes in, or all who have one are readers.
@@ -141,6 +142,16 @@ fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
         let mut requests = state.link(*client, *node).requests.iter();
         requests.any(|request| request.token == *token && releases(request.what))
     })
+}
+
+/// Until a lease expires or something fails, a free lock has waiters only while a request is on its way that hands it over.
+fn releases_serve_waiters(world: &World, state: &State) -> bool {
+    let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
+    !world.configuration.deletes
+        || state.now > 0
+        || state.faults != world.configuration.faults
+        || some_request(state, |what| what == What::PassOn)
+        || state.nodes.iter().all(|node| is_served(node.inspect(state.micros())))
 }
 
 /// SAFETY: a node grants no lease to a waiter whose place has expired, or that receives no pushes.

@@ -51,6 +51,8 @@ rules! {
         "a client replaces a token whose yield was lost", "it treats a lost yield as one that was never sent";
     UnwantedGrantsArePassedOn, "unwanted-grants-kept", in "one-waits",
         "a client releases a pushed grant that it does not want", "it ignores the push";
+    DeletesLookForWaiters, "blind-delete", in "one-deletes",
+        "a client that deletes its lease then hands the lock to a waiter", "it does not look at the queue";
     ToldGrantsAreConfirmed, "told-grants-believed", in "one-forged",
         "if others may publish, a pushed grant counts once the node has confirmed it", "it counts at once";
     TheDeadAreSkipped, "the-dead-are-granted", in "one-crashes",

@@ -33,6 +33,7 @@ noticed! {
     yielded_leases_count_for_nothing: YieldedLeasesCountForNothing;
     lost_yields_spoil: LostYieldsSpoil;
     unwanted_grants_are_passed_on: UnwantedGrantsArePassedOn;
+    deletes_look_for_waiters: DeletesLookForWaiters;
     told_grants_are_confirmed: ToldGrantsAreConfirmed;
     the_dead_are_skipped: TheDeadAreSkipped;
     handing_over_counts: HandingOverCounts;

@@ -18,7 +18,11 @@ impl RedisNode {
             return Box::pin(self.acquire_shared(claim));
         }
         if let Some(proposal) = claim.fence {
-            return Box::pin(self.acquire_fenced(claim, proposal));
+            return Box::pin(async move {
+                let acquired = self.acquire_fenced(claim, proposal).await;
+                self.found_free(matches!(acquired, Ok(Acquired::Granted(_))));
+                acquired
+            });
         }
         Box::pin(async move {
             if !self.set_takes_nx_and_get.load(Ordering::Relaxed) {
@@ -38,6 +42,7 @@ impl RedisNode {
                 Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.execute(set())).await,
                 reply => reply,
             };
+            self.found_free(matches!(reply, Ok(Reply::Nil)));
             match self.acquired_by_set(claim, reply) {
                 Ok(Some(acquired)) => Ok(acquired),
                 Ok(None) => Box::pin(self.acquire_by_script(claim)).await,

@@ -7,6 +7,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use super::facts::{DeleteIf, Facts};
 use super::marker::Marker;
 use super::pushes::Channels;
 use super::wire::Wire;
@@ -16,8 +17,9 @@ pub(super) struct Connection {
     pub(super) wire: Arc<Wire>,
     /// Requests in a row that were dropped unanswered.
     pub(super) silent_requests: AtomicU32,
-    /// False on a cluster, because a script there may use the keys of one slot only.
-    pub(super) takes_batches: bool,
+    pub(super) is_cluster: bool,
+    /// The server's own command to delete a key that has a certain value, if it has one.
+    pub(super) delete_if: Option<DeleteIf>,
     pub(super) channels: Channels,
     /// False if the server cannot notify the client.
     pub(super) has_pushes: bool,
@@ -45,12 +47,13 @@ impl Connection {
         driver: ConnectionDriver,
         marker: Option<Marker>,
         has_pushes: bool,
-        takes_batches: bool,
+        facts: Option<&Facts>,
     ) -> Self {
         Self {
             wire,
             silent_requests: AtomicU32::new(0),
-            takes_batches,
+            is_cluster: facts.is_some_and(|facts| facts.is_cluster),
+            delete_if: facts.and_then(|facts| facts.delete_if),
             channels: Channels::default(),
             has_pushes,
             marker,

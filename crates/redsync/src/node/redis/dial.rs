@@ -206,7 +206,7 @@ impl Dialler {
                 Some(marker)
             }
         };
-        let connection = Connection::new(wire, driver, marker, has_pushes, !is_cluster);
+        let connection = Connection::new(wire, driver, marker, has_pushes, facts.as_ref());
         Ok(Dialled { connection: Arc::new(connection), is_gone, facts })
     }
 

@@ -10,7 +10,7 @@ use super::connection::Connection;
 use super::keys::Key;
 use super::link::{DEMOTED, Link, Shared};
 use super::marker::Marker;
-use super::scripts::Script;
+use super::scripts::{BATCH, Script};
 use super::sentinel::Sentinels;
 use super::slots::has_moved;
 use super::wire::{Pending, Value};
@@ -47,7 +47,7 @@ impl RedisNode {
     ) -> Result<Reply, NodeFault> {
         match (self.evaluate(script, keys, with_arguments).await, keys) {
             (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
-                Err(self.name_wrong_type(fault, *lease, *queue).await)
+                Err(Box::pin(self.name_wrong_type(fault, *lease, *queue)).await)
             }
             (Err(fault), _) if fault.remedy().is_some() => {
                 Err(Box::pin(self.with_missing_permissions(name, fault)).await)
@@ -97,6 +97,26 @@ impl RedisNode {
         }
     }
 
+    /// Sends a request about the lock `name` in one script with those of other callers, which costs the server less than one script for
+    /// each. `add` appends it, in the format that `batch.lua` reads. `None`, or the reply nil: the request has to travel alone.
+    pub(super) fn together(
+        &self,
+        name: &LockName,
+        add: impl FnOnce(Command) -> Command,
+    ) -> Option<Executing<'_>> {
+        let (link, live) = self.plain_connection()?;
+        let begin = |needs_source| if needs_source { BATCH.by_source(&[]) } else { BATCH.by_hash(&[]) };
+        let reply = live.wire.send_with_others(name.as_str(), begin, add)?;
+        Some(Executing::Link(Exchange::sent(&link.shared, live, reply)))
+    }
+
+    /// The open connection, if it leads to an independent server. In a cluster, each request belongs to a slot. With a marker, a look at
+    /// that follows each request.
+    pub(super) fn plain_connection(&self) -> Option<(&Link, Arc<Connection>)> {
+        let Server::Link(link) = &self.server else { return None };
+        Some((link, link.live().filter(|live| !live.is_cluster && live.marker.is_none())?))
+    }
+
     /// True if the caller should repeat the refused request. The server could not write, so it applied
     /// nothing, and its connection was given up. The next one may reach the new primary.
     pub(super) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
@@ -139,8 +159,10 @@ impl Link {
             return Ok(refusal);
         }
         // The server forgets this word after the next command.
-        let request =
-            || Exchange::sent(&self.shared, &live, live.wire.send_all([&Command::new("ASKING"), &command]));
+        let request = || {
+            let [_, reply] = live.wire.send_all([&Command::new("ASKING"), &command]);
+            Exchange::sent(&self.shared, Arc::clone(&live), reply)
+        };
         match &live.marker {
             Some(marker) => self.marked(&live, marker, request).await,
             None => request().await,
@@ -270,8 +292,8 @@ impl<'a> Exchange<'a> {
     }
 
     /// An exchange whose command has been sent.
-    pub(super) fn sent(shared: &'a Arc<Shared>, live: &Arc<Connection>, reply: Pending) -> Self {
-        Self { shared, live: Arc::clone(live), since: clock::coarse_now(), progress: Progress::Sent(reply) }
+    pub(super) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
+        Self { shared, live, since: clock::coarse_now(), progress: Progress::Sent(reply) }
     }
 }
 

@@ -18,6 +18,7 @@ pub(super) struct Facts {
     is_replica: bool,
     /// True for a member of a cluster.
     pub(super) is_cluster: bool,
+    pub(super) delete_if: Option<DeleteIf>,
     /// True if the server was a replica before, or if it is a primary that restarted with its data. INFO does
     /// not tell the two apart. A replica may lack leases that its former primary granted.
     has_former_history: bool,
@@ -54,6 +55,7 @@ impl Facts {
             is_cluster: ["redis_mode", "server_mode"]
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
+            delete_if: DeleteIf::of(server),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its start and
             // the time in whole seconds, so its uptime may be up to one second too long.
@@ -116,6 +118,28 @@ impl Facts {
     /// Adds that the client has not checked the server's certificate.
     pub(super) fn warn_unverified(&mut self) {
         self.health_warnings.push(UNVERIFIED.to_owned());
+    }
+}
+
+/// A command that deletes a key only if it has a certain value.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DeleteIf {
+    /// Valkey 9.0 and later.
+    Delifeq,
+    /// Redis 8.4 and later.
+    Delex,
+}
+
+impl DeleteIf {
+    fn of(server: &str) -> Option<Self> {
+        let version = |name| {
+            let mut numbers = field(server, name)?.split('.').map(|number| number.parse::<u32>().ok());
+            Some((numbers.next()??, numbers.next()??))
+        };
+        match version("valkey_version") {
+            Some(valkey) => (valkey >= (9, 0)).then_some(Self::Delifeq),
+            None => (version("redis_version")? >= (8, 4)).then_some(Self::Delex),
+        }
     }
 }
 

@@ -27,7 +27,7 @@ impl<'a> Keys<'a> {
         [self.name, "", ""]
     }
 
-    /// The queue: a sorted set with two members for each waiter; see `line.lua`.
+    /// The queue: a sorted set with two members for each waiter; see `place.lua`.
     pub(super) const fn queue(self) -> Key<'a> {
         self.beside("}:redsync:line", ":redsync:tagged:line")
     }

@@ -21,6 +21,7 @@ mod link;
 mod list;
 mod login;
 mod marker;
+mod native;
 #[cfg(feature = "tls")]
 mod pem;
 mod permissions;
@@ -38,13 +39,12 @@ mod stream;
 mod takeover;
 #[cfg(feature = "tls")]
 mod tls;
-mod together;
 mod wire;
 
 use std::collections::HashSet;
 use std::fmt;
 use std::future::ready;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
@@ -73,6 +73,10 @@ pub struct RedisNode {
     pushes: Arc<Pushes>,
     /// False once the server refused `SET` with both `NX` and `GET`, which needs Redis 7.0.
     set_takes_nx_and_get: AtomicBool,
+    /// How many locks in a row were free; see `native`.
+    free_in_a_row: AtomicU32,
+    /// False once the server refused its own command for a release, as to a user without that permission.
+    may_delete: AtomicBool,
     /// The prefixes of lock names for which the user has all permissions.
     permitted: Mutex<HashSet<String>>,
 }
@@ -143,7 +147,14 @@ impl RedisNode {
     }
 
     fn on(server: Server, pushes: Arc<Pushes>) -> Self {
-        Self { server, pushes, set_takes_nx_and_get: AtomicBool::new(true), permitted: Mutex::default() }
+        Self {
+            server,
+            pushes,
+            set_takes_nx_and_get: AtomicBool::new(true),
+            free_in_a_row: AtomicU32::new(0),
+            may_delete: AtomicBool::new(true),
+            permitted: Mutex::default(),
+        }
     }
 
     /// Returns what the server says about itself. `None` if the server refuses to.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::client::{Command, Messages, Reply};
 use super::keys::Keys;
+use super::native::Left;
 use super::replies::{entered, holder_with_time, numbers, unexpected};
 use super::slots::slot_of;
 use super::{RedisNode, Server, keys, scripts};
@@ -27,6 +28,7 @@ impl RedisNode {
         if self.needs_permit(name) {
             Box::pin(self.permit(name)).await?;
         }
+        self.found_free(false);
         let contact = self.contact(client, name).await?;
         let keys = Keys::of(name).of_reader();
         let keys =
@@ -98,21 +100,43 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
+        if token.is_shared() {
+            return self.release_by_script(name, token, succession).await;
+        }
+        match self.delete(name, token).await? {
+            Left::Nothing => {}
+            Left::HandOver => {
+                // The lease is gone. If this fails, the first waiter finds that when it next asks.
+                _ = self.release_by_script(name, token, succession).await;
+            }
+            Left::Everything => {
+                let keys = Keys::of(name);
+                let add = |batch: Command| {
+                    batch.arg("r").arg(name.as_str()).arg(token.as_str()).joined(&keys.queue())
+                };
+                let is_done = match self.together(name, add) {
+                    Some(together) => together.await? == Reply::Int(1),
+                    None => false,
+                };
+                if !is_done {
+                    return self.release_by_script(name, token, succession).await;
+                }
+            }
+        }
+        Ok(Released::Released)
+    }
+
+    async fn release_by_script(
+        &self,
+        name: &LockName,
+        token: &Token,
+        succession: Succession,
+    ) -> Result<Released, NodeFault> {
         let keys = Keys::of(name).of_reader();
         let (script, keys) = match token.is_shared() {
             true => (&scripts::RELEASE_SHARED, &keys[..]),
             false => (&scripts::RELEASE, &keys[..3]),
         };
-        let together = match token.is_shared() {
-            true => None,
-            false => self
-                .together(name, |batch| batch.arg("r").joined(&keys[0]).arg(token.as_str()).joined(&keys[1])),
-        };
-        if let Some(together) = together
-            && let Reply::Int(1) = together.await?
-        {
-            return Ok(Released::Released);
-        }
         let arguments = |command: Command| {
             let command = command.arg(token.as_str());
             match succession {
@@ -157,7 +181,7 @@ impl FurtherCalls {
     pub(super) async fn pause(&mut self) {
         self.0 += 1;
         if self.0 > Self::AT_ONCE {
-            tokio::time::sleep(Self::PAUSE).await;
+            Box::pin(tokio::time::sleep(Self::PAUSE)).await;
         }
     }
 }

@@ -95,29 +95,26 @@ impl Wire {
 
     /// Sends a request.
     pub(super) fn send(self: &Arc<Self>, command: &Command) -> Pending {
-        self.send_all([command])
+        let [reply] = self.send_all([command]);
+        reply
     }
 
-    /// Sends requests, with no other one in between. Returns the reply to the last.
-    pub(super) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> Pending {
+    /// Sends requests, with no other one in between.
+    pub(super) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> [Pending; N] {
         let mut state = self.state();
         if let Some(broken) = &state.broken {
-            return Pending(Place::Broken(broken.clone()));
+            return commands.map(|_| Pending(Place::Broken(broken.clone())));
         }
-        let mut last = None;
-        for command in commands {
-            last.replace(state.requests.add(command))
-                .into_iter()
-                .for_each(|slot| _ = state.requests.abandon(slot));
-        }
+        let slots = commands.map(|command| state.requests.add(command));
         self.write_or_wake(state, N);
-        Pending(last.map_or(Place::Taken, |slot| Place::Slot(Arc::clone(self), slot)))
+        slots.map(|slot| Pending(Place::Slot(Arc::clone(self), slot)))
     }
 
     /// Sends a request about the lock `name` together with those of other callers, as one call of a script. `None` if too few are under
     /// way: then a single request is faster.
     ///
-    /// `join` appends the request to the common command. `new` begins that command, by the script's source if the server has lost the script. A reply of nil means that the request must travel alone.
+    /// `join` appends the request to the common command. `new` begins that command, by the script's source if the server has lost the script.
+    /// A reply of nil means that the request must travel alone.
     pub(super) fn send_with_others(
         self: &Arc<Self>,
         name: &str,

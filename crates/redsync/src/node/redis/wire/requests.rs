@@ -1,15 +1,15 @@
 //! The requests of one connection, from the first byte to the reply.
 //!
 //! Requests leave in the order in which callers make them, and a server answers them in that order. So a queue says whose the next reply
-//! is. Some requests travel together, as one call of a script. They are collected until the next write. A request that names one of their
-//! locks ends the collection, because it must not overtake them. Any other one may.
+//! is. Some requests travel together, as one call of a script. They are collected until the next write. Only a `SET` of another lock may overtake
+//! them. Any other request ends the collection.
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 use std::task::{Poll, Waker};
 
-use super::super::client::Command;
 use super::Broken;
+use super::command::Command;
 use super::value::Value;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct Requests {
     /// How many requests `out` has.
     unwritten: usize,
     collected: Option<Collected>,
-    /// True once the server did not know the script for [`Collected`].
+    /// True if the server did not know the script for [`Collected`], and has not got its source since.
     has_lost_script: bool,
     /// Whose the next replies are.
     expected: VecDeque<Expected>,
@@ -34,7 +34,8 @@ pub(super) struct Requests {
 /// Requests that will travel together.
 struct Collected {
     command: Command,
-    names: Vec<Box<str>>,
+    /// The [`digest`] of each lock's name.
+    names: Vec<u64>,
     slots: Vec<u32>,
 }
 
@@ -63,14 +64,16 @@ enum Slot {
 impl Requests {
     /// Adds a request. Returns the slot for its reply.
     pub(super) fn add(&mut self, command: &Command) -> u32 {
-        let names_collected = |collected: &Collected| {
-            command.parts().skip(1).any(|part| collected.names.iter().any(|name| name.as_bytes() == part))
-        };
-        if self.collected.as_ref().is_some_and(names_collected) {
+        let mut parts = command.parts();
+        let verb = parts.next();
+        if let Some(collected) = &self.collected
+            && (verb != Some(b"SET")
+                || parts.next().is_some_and(|name| collected.names.contains(&digest(name))))
+        {
             self.close_collection();
         }
         let slot = self.slot();
-        let whose = match command.parts().next() {
+        let whose = match verb {
             Some(b"SUBSCRIBE" | b"SSUBSCRIBE") => Whose::Subscriber(slot),
             _ => Whose::One(slot),
         };
@@ -91,14 +94,13 @@ impl Requests {
         }
         let slot = self.slot();
         self.unwritten += 1;
-        let needs_source = self.has_lost_script;
         let collected = self.collected.get_or_insert_with(|| Collected {
-            command: new(needs_source),
+            command: new(take(&mut self.has_lost_script)),
             names: Vec::with_capacity(MOST_TOGETHER),
             slots: Vec::with_capacity(MOST_TOGETHER),
         });
         collected.command = join(take(&mut collected.command));
-        collected.names.push(name.into());
+        collected.names.push(digest(name.as_bytes()));
         collected.slots.push(slot);
         slot
     }
@@ -235,6 +237,11 @@ impl Requests {
         self.slots[slot as usize] = Slot::Free;
         self.free.push(slot);
     }
+}
+
+/// The same number for the same name. If two names have one, a collection only ends early.
+fn digest(name: &[u8]) -> u64 {
+    name.iter().fold(0, |digest: u64, byte| digest.wrapping_mul(31).wrapping_add(u64::from(*byte)))
 }
 
 /// How many requests travel together at most. The server does nothing else meanwhile, and the client may have nothing else to do.

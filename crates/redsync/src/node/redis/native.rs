@@ -1,0 +1,64 @@
+//! A release without a script, on servers that compare and delete by a command of their own.
+//!
+//! That command sees no waiters. So a look at the queue follows it in the same write, and if a client waits, the script hands the free lock
+//! over. A newcomer may take the lock in between. Therefore only a client that has found many locks free in a row releases in this way.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::RedisNode;
+use super::client::Command;
+use super::exchange::Exchange;
+use super::facts::DeleteIf;
+use super::keys::Keys;
+use super::wire::Value;
+use crate::node::NodeFault;
+use crate::protocol::{LockName, Token};
+
+/// What is left to the release script.
+#[derive(PartialEq, Eq)]
+pub(super) enum Left {
+    Nothing,
+    HandOver,
+    Everything,
+}
+
+impl RedisNode {
+    /// Records whether a request found a lock free of other clients.
+    pub(super) fn found_free(&self, is_free: bool) {
+        let count = |run| if is_free { (run < FREE_IN_A_ROW).then_some(run + 1) } else { Some(0) };
+        _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
+    }
+
+    /// Deletes the lease of `token`, if the server can and no waiter is likely.
+    pub(super) async fn delete(&self, name: &LockName, token: &Token) -> Result<Left, NodeFault> {
+        let is_promising = self.free_in_a_row.load(Relaxed) == FREE_IN_A_ROW && self.may_delete.load(Relaxed);
+        let Some((link, live)) = is_promising.then(|| self.plain_connection()).flatten() else {
+            return Ok(Left::Everything);
+        };
+        let delete = match live.delete_if {
+            Some(DeleteIf::Delifeq) => Command::new("DELIFEQ").arg(name.as_str()),
+            Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
+            None => return Ok(Left::Everything),
+        };
+        // In this order: the look sees each waiter that came before the delete, and a later one finds the lock free.
+        let commands = [&delete.arg(token.as_str()), &Command::new("ZCARD").joined(&Keys::of(name).queue())];
+        let [deleted, waiting] = live.wire.send_all(commands);
+        let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
+        let waiting = Exchange::sent(&link.shared, live, waiting).await;
+        let left = match (deleted, waiting) {
+            (Value::Int(1), Ok(Value::Int(0))) => return Ok(Left::Nothing),
+            (Value::Int(1), _) => Left::HandOver,
+            (Value::Error(error), _) if matches!(error.code(), "NOPERM" | "ERR") => {
+                self.may_delete.store(false, Relaxed);
+                Left::Everything
+            }
+            _ => Left::Everything,
+        };
+        self.found_free(false);
+        Ok(left)
+    }
+}
+
+/// After a newcomer had its chance to pass the queue, at least so many releases of this client give none.
+const FREE_IN_A_ROW: u32 = 100;
