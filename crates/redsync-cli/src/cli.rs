@@ -200,11 +200,11 @@ pub(crate) enum Command {
     /// fails or its machine crashes, the next one runs it.
     ///
     /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
-    /// started this line for a third. So a daily command runs every day, even when clocks change or timers have random
+    /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
     /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
     ///
     /// The command finds the time that it was started for in REDSYNC_SCHEDULED: a multiple of the period since 1970, in
-    /// seconds. Two runs may have the same on the day when clocks change.
+    /// seconds. Two runs that are less than a period apart may have the same.
     ///
     /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync ls 'NAME:done:*'` shows
     /// who ran it. `redsync unlock --force` with such a name lets it run again.

@@ -16,7 +16,7 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
     let mut total = Duration::ZERO;
     let mut last_unit = u64::MAX;
     let text: String = text.chars().map(narrow).collect();
-    let mut rest = text.trim();
+    let mut rest = text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\"'“”„‘’".contains(c));
     if rest.is_empty() {
         return Err(format!("the duration is empty; {SPELLING}"));
     }
@@ -111,6 +111,7 @@ mod tests {
     fn parse_accepts_every_unit_and_combinations() {
         let millis = |text: &str| parse(text).map(|duration| duration.as_millis());
         assert_eq!(millis("500ms"), Ok(500));
+        assert_eq!(millis("\u{feff}\"8s\"\r"), Ok(8_000));
         assert_eq!(millis("8s"), Ok(8_000));
         assert_eq!(millis("1.5s"), Ok(1_500));
         assert_eq!(millis("10m"), Ok(600_000));

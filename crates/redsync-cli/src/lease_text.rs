@@ -57,7 +57,7 @@ fn in_json(text: &str) -> Result<Lease, Failure> {
     }
 }
 
-/// Reads the first line with text, or a JSON object of several lines. Does not wait for the end of stdin.
+/// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for the end of stdin.
 fn from_stdin() -> Result<String, Failure> {
     let mut stdin = io::stdin().lock().take(MAX_BYTES + 1);
     let mut bytes = Vec::new();
@@ -75,9 +75,10 @@ fn from_stdin() -> Result<String, Failure> {
             Failure::usage("cannot read a lease from stdin: it is neither UTF-8 nor UTF-16")
         })?;
         let begun = bare(&text);
-        let goes_on = begun.is_empty()
-            || begun.starts_with('{')
-                && serde_json::from_str::<Value>(begun).is_err_and(|error| error.is_eof());
+        let goes_on = match begun.starts_with('{') {
+            true => serde_json::from_str::<Value>(begun).is_err_and(|error| error.is_eof()),
+            false => !begun.contains("redsync:"),
+        };
         if length == 0 || !goes_on {
             return Ok(text);
         }

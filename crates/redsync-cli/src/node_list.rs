@@ -75,7 +75,13 @@ fn begins_anew(text: &str, at: usize) -> bool {
     // After the options of a connection string, the next one begins with a host.
     let is_host =
         || !next.is_empty() && !next.split(is_separator).next().is_some_and(|word| word.contains('='));
-    let begins_comment = next.starts_with('#') && rest[..rest.len() - next.len()].contains(LINE_ENDS);
+    // The name of a file may have a `#`, and so may a password before its `@`.
+    let is_remark = address.starts_with(['r', 'v'])
+        && has_scheme(address)
+        && next.starts_with("# ")
+        && !next.lines().next().is_some_and(|line| line.contains('@'));
+    let begins_comment =
+        is_remark || next.starts_with('#') && rest[..rest.len() - next.len()].contains(LINE_ENDS);
     has_scheme(next) || begins_comment || !has_scheme(address) && address.contains('=') && is_host()
 }
 
@@ -167,6 +173,7 @@ mod tests {
             "“redis://a, redis://b”",
             "„redis://a“ ‘redis://b’",
             "\u{feff}redis://a\r\n\u{feff}redis://b\r\n",
+            "redis://a # first\nredis://b  # second",
             "export REDSYNC_NODES=redis://a,redis://b",
             "REDSYNC_NODES=\"redis://a,redis://b\"\n",
             "# first\nredis://a\r\n  # second: redis://c\nredis://b\n# none",

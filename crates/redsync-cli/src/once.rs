@@ -105,7 +105,10 @@ async fn skipped(job: &Once, args: &OnceArgs, report: &Report) -> Result<Exit, F
             let (who, due_in) = (held::who(holder), in_words(*due_in));
             format!("{name:?} ran on {who}{}; it is due again in {due_in}", when.unwrap_or_default())
         }
-        None => format!("{name:?} is skipped: the nodes may have forgotten that it has run"),
+        None if job.is_done().await.unwrap_or(true) => {
+            format!("{name:?} is skipped: the nodes may have forgotten that it has run")
+        }
+        None => format!("{name:?} ran while this call waited; it is due again"),
     };
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });

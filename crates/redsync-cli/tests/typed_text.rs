@@ -25,6 +25,7 @@ fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("quotes", text(format!("\"{line}\"\n"))),
         ("an assignment", text(format!("LEASE={line}\n"))),
         ("an assignment in quotes", text(format!("export LEASE='{line}'\r\n"))),
+        ("a line before it", text(format!("The lease:\n{line}\n"))),
         ("a message", text(format!("lease: <{line}>, thanks\n"))),
         ("UTF-16 of a Windows shell", utf_16(u16::to_le_bytes, "\u{feff}")),
         ("UTF-16, big-endian", utf_16(u16::to_be_bytes, "\u{feff}")),

@@ -41,8 +41,8 @@ impl Period {
         Duration::from_secs(self.seconds)
     }
 
-    /// How long until the job is due, if its last run began `ago`. `is_called` is true if a caller has skipped it in the last
-    /// [third](Self::third) of a period.
+    /// How long until the job is due, if its last run began `ago`. `is_called` is true if a caller has skipped it within
+    /// the last [`silence`](Self::silence).
     ///
     /// A daily job is called after 23 hours when clocks go forward, and earlier than that after random delays. It is due then, because
     /// nobody has called it for hours. Callers that ask all the time wait for the whole period, less the [slack](Self::slack).
@@ -53,12 +53,17 @@ impl Period {
 
     /// How much earlier than a period after the last run the job is due, because no call takes as long as the last one to begin a run.
     /// Without it, an hourly call runs a daily job every 25 hours. It is less than a minute, so calls of each minute run no job early.
-    fn slack(self) -> Duration {
+    pub fn slack(self) -> Duration {
         (self.length() / 100).min(Duration::from_secs(30))
     }
 
-    /// How long a skipped call counts. One that comes in the first third after the start of a run does not count: it is of the same group
-    /// of callers. So no single call delays the next run.
+    /// How long a skipped call counts. For a daily job, that is longer than the 6 hours between four calls a day. And it is less than the 7
+    /// hours from the last skipped call to the planned one on a short day.
+    pub fn silence(self) -> Duration {
+        self.length() * 2 / 7
+    }
+
+    /// A call in the first third after the start of a run does not count: it is of the same group of callers.
     pub fn third(self) -> Duration {
         self.length() / 3
     }
@@ -76,10 +81,11 @@ impl Period {
             Uptime::AtLeast(uptime) => uptime,
             Uptime::Contested(_) | Uptime::Unknown => Duration::ZERO,
         };
-        let certain = known.ago.filter(|ago| *ago <= remembered || !at_most_once);
+        let wait = |ago: Duration| self.wait(ago.saturating_sub(waited), known.is_called);
+        let certain = known.ago.filter(|ago| *ago <= remembered || !at_most_once || !wait(*ago).is_zero());
         // A forgotten run began before the node did.
         let ago = certain.unwrap_or(remembered);
-        match self.wait(ago.saturating_sub(waited), known.is_called) {
+        match wait(ago) {
             Duration::ZERO => JobVote::Due,
             _ if certain.is_some() => JobVote::Ran,
             wait if at_most_once => JobVote::Unknown { wait },
@@ -141,7 +147,7 @@ impl Period {
 pub struct KnownRun {
     /// How long ago it began. `None` if the node has no mark.
     pub ago: Option<Duration>,
-    /// True if a caller has skipped the job in the last third of a period.
+    /// True if a caller has skipped the job within the last [`Period::silence`].
     pub is_called: bool,
     /// How long the node has remembered all marks.
     pub uptime: Uptime,

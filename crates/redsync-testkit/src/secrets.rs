@@ -102,6 +102,10 @@ rediss://127.0.0.1:1?ca=/no/such.pem,password=SECRET
 redis+unix:///no/such.sock?password=SECRET
 redis+unix:///no/such.sock?db=0&pass=SECRET
 redis+unix:///no/such.sock,password=SECRET
+redis+unix:///no/such.sock, password = SECRET
+redis+unix:///no/such.sock,auth=SECRET
+redis+unix:///no/such.sock -a SECRET
+rediss://127.0.0.1:1?ca=/no/such.pem -a SECRET
 redis+unix://:SECRET@/no/such.sock
 redis+sentinel://:SECRET@127.0.0.1:1,127.0.0.1:1/main
 redis+sentinel://127.0.0.1:1/main?sentinel_password=SECRET

@@ -36,7 +36,7 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **When it is due.** A period after its last run began. Also after two thirds of a period, if nobody has called it for a third of a
+/// **When it is due.** A period after its last run began. Also after two thirds of a period, if nobody has called it for 2/7 of a
 /// period. So a daily job runs every day, even when clocks change, and after random delays of up to eight hours. No clock has to be right.
 /// All callers must use the same length.
 ///
@@ -168,16 +168,10 @@ impl Once {
     /// May be dropped at any point.
     pub async fn scheduled(&self) -> Result<Option<Duration>, Error> {
         let marks = self.marks()?;
-        match marks.ask(None).await? {
-            Answer::Due(time) => Ok(Some(time)),
-            Answer::Done(last) => {
-                if let Some(last) = last {
-                    // If this fails, the job may be due early.
-                    let _ = marks.skip(&last).await;
-                }
-                Ok(None)
-            }
-        }
+        let answer = marks.ask(None).await?;
+        // If this fails, the job may be due early.
+        let _ = marks.count_call(&answer).await;
+        Ok(if let Answer::Due(time) = answer { Some(time) } else { None })
     }
 
     /// True if the job has run, and is not due again. It takes no lock, and changes nothing.

@@ -383,3 +383,19 @@ fn the_blocking_form_does_a_job_once() {
     assert!(job.is_done().unwrap() && job.begin().unwrap().is_none());
     assert!(redsync.mutex("report").try_lock().unwrap().is_some());
 }
+
+#[tokio::test]
+async fn callers_that_ask_during_long_work_do_not_run_the_job_early() {
+    let (clock, hour) = (redsync::clock::DrivenClock::new(), Duration::from_secs(3_600));
+    let redsync = Redsync::builder().urls(["memory:"]).clock(clock.clone()).build().unwrap();
+    let job = redsync.once("report", 24 * hour).with(LockOptions::new().expiry(48 * hour).renew(false));
+    let turn = job.begin().await.unwrap().unwrap();
+    clock.advance(17 * hour);
+    assert!(job.scheduled().await.unwrap().is_some(), "the work may still fail");
+
+    turn.finish().await.unwrap();
+
+    assert!(job.is_done().await.unwrap());
+    clock.advance(7 * hour);
+    assert!(!job.is_done().await.unwrap());
+}

@@ -29,3 +29,9 @@ fn no_text_shows_a_secret_of_an_address() {
     assert!(told.is_empty(), "{} secrets are shown:\n{}", told.len(), told.join("\n"));
     assert!(refused > 1_000, "{refused}");
 }
+
+#[test]
+fn a_semicolon_does_not_turn_tls_off() {
+    let error = Redsync::builder().urls(["127.0.0.1:1,password=x;ssl=True"]).build().unwrap_err();
+    assert!(error.to_string().contains("not semicolons"), "{error}");
+}

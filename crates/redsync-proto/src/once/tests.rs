@@ -17,7 +17,7 @@ fn runs(mut calls: Vec<u64>) -> Vec<u64> {
     let (mut runs, mut last_call): (Vec<u64>, Option<u64>) = (Vec::new(), None);
     for now in calls {
         let since = |then: u64| Duration::from_secs(now - then);
-        let is_called = last_call.is_some_and(|call| since(call) < daily().third());
+        let is_called = last_call.is_some_and(|call| since(call) < daily().silence());
         match runs.last().map(|last| since(*last)).filter(|ago| !daily().wait(*ago, is_called).is_zero()) {
             None => runs.push(now),
             Some(ago) if ago >= daily().third() => last_call = Some(now),
@@ -93,6 +93,13 @@ fn a_start_by_hand_costs_no_day() {
     }
 }
 
+#[test]
+fn one_stray_call_costs_no_run_when_clocks_go_forward() {
+    for stray in (0..23 * HOUR).step_by(60) {
+        assert_eq!(runs(alloc::vec![0, stray, 23 * HOUR]).len(), 2, "{stray} s later");
+    }
+}
+
 fn known(ago: Option<u64>, uptime: u64) -> KnownRun {
     let uptime = Uptime::AtLeast(Duration::from_secs(uptime));
     KnownRun {
@@ -124,6 +131,11 @@ fn a_node_without_a_mark_knows_only_what_it_can_remember() {
         JobVote::Unknown { wait: Duration::from_secs(15 * HOUR) }
     );
     assert_eq!(vote(known(Some(HOUR), 2 * HOUR), true), JobVote::Ran);
+    assert_eq!(
+        vote(known(Some(2 * HOUR), HOUR), true),
+        JobVote::Ran,
+        "a young mark has survived the restart"
+    );
 }
 
 #[test]

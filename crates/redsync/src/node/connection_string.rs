@@ -15,6 +15,10 @@ pub(super) fn url(text: &str) -> Result<String, String> {
             continue;
         };
         let value = value.trim();
+        // Otherwise the password would go to the server without TLS.
+        if value.to_ascii_lowercase().replace(' ', "").contains(";ssl=") {
+            return Err(refuse("commas separate the options of a connection string, not semicolons"));
+        }
         match name.trim().to_ascii_lowercase().as_str() {
             "password" => password = value,
             "user" => user = value,

@@ -138,8 +138,12 @@ fn is_parameter(text: &str) -> bool {
 /// True if `path` seems to go on with a password: `/run/redis.sock,password=…`. A path has no place for one.
 pub(crate) fn has_password(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
-    path.split(|c: char| !c.is_alphanumeric() && c != '=')
-        .any(|word| word.split_once('=').is_some_and(|(name, _)| name.starts_with("pas") || name == "pwd"))
+    let is_secret = |before: &str| {
+        let name = before.trim_end().rsplit(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
+        ["pas", "pwd", "auth", "secret", "token", "requirepass"].iter().any(|word| name.starts_with(word))
+    };
+    path.match_indices('=').any(|(at, _)| is_secret(&path[..at]))
+        || [" -a ", " --pass"].iter().any(|option| path.contains(option))
 }
 
 fn is_blank(c: char) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ask::uptime_if;
+use crate::ask::{Returned, uptime_if};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::leases::Core;
@@ -102,16 +102,34 @@ impl Marks {
         }
     }
 
-    /// Records a call that skips the job after `last`, unless it is of the same group of callers.
-    pub(super) async fn skip(&self, last: &LastRun) -> Result<(), Error> {
-        if last.due_in > self.period.length() - self.period.third() {
+    /// Records a call that got `answer`, unless it is of the same group of callers as the last or the present run.
+    pub(super) async fn count_call(&self, answer: &Answer) -> Result<(), Error> {
+        let age = match answer {
+            Answer::Done(last) => last.as_ref().map(|last| self.period.length() - last.due_in),
+            Answer::Due(_) => self.age_of_work().await,
+        };
+        if age.is_none_or(|age| age < self.period.third()) {
             return Ok(());
         }
         // All callers renew one lease, so they have one token.
         let (name, token) = (self.period.call_of(&self.job)?, Token::from_text("@callers")?);
-        let claim = Claim::new(name, token, Expiry::new(self.period.third())?);
-        self.core.mark(&claim, self.timeout()).finish().await;
-        Ok(())
+        let claim = Claim::new(name, token, Expiry::new(self.period.silence())?);
+        self.core
+            .marked(&self.job, self.core.mark(&claim, self.timeout()), |_, returned: Returned<_>| {
+                returned.map(drop)
+            })
+            .await
+    }
+
+    /// How long ago the holder of the job's lock asked for it, by the first node that answers.
+    async fn age_of_work(&self) -> Option<Duration> {
+        let mut looks = self.core.look(&self.job, self.core.everyone(), self.timeout());
+        let look = loop {
+            if let (_, Ok(look)) = looks.next().await? {
+                break look;
+            }
+        };
+        Some(Duration::from_micros(look.micros?).saturating_sub(Duration::from_millis(look.holder?.since()?)))
     }
 
     /// Records a run that `began` then: writes its mark to a majority of nodes. Tries for as long as the expiry.
@@ -184,7 +202,8 @@ impl Seen {
             let began = period.began(left);
             // 5d0a0db marks a period, not a run. This matters for as long as it runs beside later versions.
             if began.is_none() && number == present && ago.is_none() {
-                (ago, is_called) = (Some(period.since_its_start(micros)), true);
+                (ago, is_called) =
+                    (Some(period.since_its_start(micros).saturating_sub(period.slack())), true);
             }
             ago = ago.or(began);
             marks.push((name, holder));
@@ -217,7 +236,9 @@ async fn write_on(
                 node.release(name, &token, Succession::HandOver).await?;
             }
         }
-        let name = period.mark_of(job, period.number_at(seen.micros));
+        // For 5d0a0db, the name says which period has had its run. After long work, waiters must still find the mark.
+        let is_of_former = seen.run.present < ago && ago < period.third();
+        let name = period.mark_of(job, period.number_at(seen.micros).saturating_sub(is_of_former.into()));
         claim.name = name.map_err(|error| NodeFault::refused("NAME", error.to_string()))?;
         node.acquire(&claim).await?;
     }

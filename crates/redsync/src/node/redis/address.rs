@@ -392,7 +392,7 @@ impl<'a> Reading<'a> {
     fn file(&self, parameter: &str, path: String) -> Result<Pem, InvalidUrl> {
         let content = std::fs::read(&path).map_err(|error| {
             // Some clouds call the password a key, and it may stand here.
-            let is_path = path.starts_with('/') && !path.contains('=');
+            let is_path = path.starts_with('/') && !path.contains('=') && !url::has_password(&path);
             let file = if is_path { &path } else { &format!("the file that {parameter}= names") };
             self.refuse(format!("cannot read {file}: {error}"))
         })?;

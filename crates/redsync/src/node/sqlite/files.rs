@@ -104,7 +104,8 @@ fn spelled_otherwise(path: &Path) -> Option<OsString> {
     let decoded = |name: &OsStr| percent_decode(name.as_bytes()).collect::<Vec<u8>>();
     let own = decoded(path.file_name()?);
     let names = fs::read_dir(path.parent()?).ok()?.filter_map(|entry| Some(entry.ok()?.file_name()));
-    names.into_iter().find(|name| decoded(name) == own)
+    // Another process may have created this very file meanwhile.
+    names.into_iter().find(|name| Some(&**name) != path.file_name() && decoded(name) == own)
 }
 
 /// Creates a file that the users of its mode may use. The file gets its name after its mode, so a user who
