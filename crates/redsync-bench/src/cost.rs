@@ -95,13 +95,17 @@ fn count(contestant: &str, pairs: u32, servers: &[RedisServer]) -> Result<[f64; 
 impl Counted {
     pub(crate) async fn run(&self) -> Result<(), Box<dyn Error>> {
         let (redsync, bare) = (Redsync::connect(&self.urls).await?, Bare::connect(&self.urls).await?);
-        for _ in 0..self.pairs {
-            match &*self.contestant {
-                "floor" => bare.pair("orders:42").await?,
-                _ => redsync.mutex("orders:42").lock().await?.unlock().await?,
+        let (is_floor, pairs) = (self.contestant == "floor", self.pairs);
+        let task = tokio::spawn(async move {
+            for _ in 0..pairs {
+                match is_floor {
+                    true => bare.pair("orders:42").await?,
+                    false => redsync.mutex("orders:42").lock().await?.unlock().await?,
+                }
             }
-        }
-        Ok(())
+            Ok::<(), Box<dyn Error + Send + Sync>>(())
+        });
+        task.await?.map_err(|error| error as _)
     }
 }
 

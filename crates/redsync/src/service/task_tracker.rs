@@ -69,10 +69,11 @@ impl TaskTracker {
     /// each answer that comes a little later than the majority's.
     pub(crate) fn run_soon(&self, clock: &Arc<dyn Clock>, task: impl Future<Output = ()> + Send + 'static) {
         let Some(runtime) = self.runtime() else { return };
-        let task = Running::begin(&self.tasks).during(task);
+        // Counts from before another caller can join the batch.
+        let running = Running::begin(&self.tasks);
         if self.batches.add(runtime.id(), Box::pin(task)) {
             let delay = clock.sleep_until(clock.now() + BATCH_DELAY);
-            let batch = Batch { batches: Some(Arc::clone(&self.batches)), runtime: runtime.id() };
+            let batch = Batch { batches: Some(Arc::clone(&self.batches)), runtime: runtime.id(), running };
             runtime.spawn(batch.run_after(delay));
         }
     }
@@ -178,6 +179,7 @@ struct Batch {
     /// `None` once the tasks run.
     batches: Option<Arc<Batches>>,
     runtime: runtime::Id,
+    running: Running,
 }
 
 impl Batch {
@@ -194,7 +196,7 @@ impl Batch {
         tokio::task::coop::unconstrained(async {
             for mut task in tasks {
                 if poll_fn(|context| Poll::Ready(task.as_mut().poll(context))).await.is_pending() {
-                    tokio::spawn(task);
+                    tokio::spawn(Running::begin(&self.running.0).during(task));
                 }
             }
         })

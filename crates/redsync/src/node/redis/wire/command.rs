@@ -114,9 +114,16 @@ impl ExactSizeIterator for Parts<'_> {}
 
 /// Writes a length or count, as it stands before a text or an array.
 fn write_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
-    bytes.push(kind);
-    bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
-    bytes.extend_from_slice(b"\r\n");
+    let digit = |number: usize| b'0' + (number % 10) as u8;
+    match number {
+        ..10 => bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
+        10..100 => bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n']),
+        _ => {
+            bytes.push(kind);
+            bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
+            bytes.extend_from_slice(b"\r\n");
+        }
+    }
 }
 
 /// Writes `number` at the end of `digits`.

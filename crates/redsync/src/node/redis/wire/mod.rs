@@ -48,6 +48,15 @@ struct State {
     /// Why no request can be sent any more.
     broken: Option<Broken>,
     flush: Flush,
+    /// How many callers the last read has woken. Most of them send their next request now.
+    woken: usize,
+}
+
+impl State {
+    /// How many callers use the connection now, as far as it knows.
+    fn callers(&self) -> usize {
+        self.requests.under_way().max(self.woken)
+    }
 }
 
 /// What the driver does with the requests that are not written yet.
@@ -68,6 +77,8 @@ struct Outgoing {
     done: usize,
     /// How many bytes were ever written.
     written: u64,
+    /// True if the transport takes no more for now. It wakes the driver when it does.
+    is_blocked: bool,
     /// Why nothing is written any more.
     failure: Option<io::Error>,
 }
@@ -78,8 +89,14 @@ pub(super) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 impl Wire {
     /// A connection over `transport`, and its driver. The connection works while the driver runs, and breaks when it is dropped.
     pub(super) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
-        let stream =
-            Outgoing { transport: Some(transport), bytes: Vec::new(), done: 0, written: 0, failure: None };
+        let stream = Outgoing {
+            transport: Some(transport),
+            bytes: Vec::new(),
+            done: 0,
+            written: 0,
+            is_blocked: false,
+            failure: None,
+        };
         let wire = Arc::new(Self { state: Mutex::default(), stream: Mutex::new(stream) });
         let driver = Driver {
             wire: Arc::clone(&wire),
@@ -122,7 +139,7 @@ impl Wire {
         join: impl FnOnce(Command) -> Command,
     ) -> Option<Pending> {
         let mut state = self.state();
-        if state.requests.under_way() < ALONE || state.broken.is_some() {
+        if state.callers() < ALONE || state.broken.is_some() {
             return None;
         }
         let slot = state.requests.collect(name, new, join);
@@ -132,8 +149,8 @@ impl Wire {
 
     /// Writes the caller's `new` requests, or leaves them to the driver.
     fn write_or_wake(&self, mut state: MutexGuard<'_, State>, new: usize) {
-        let (under_way, unwritten) = (state.requests.under_way(), state.requests.unwritten());
-        let is_driver_due = match under_way <= ALONE || unwritten >= CHUNK {
+        let (callers, unwritten) = (state.callers(), state.requests.unwritten());
+        let is_driver_due = match callers <= ALONE || unwritten >= CHUNK {
             // The first of several callers wakes the driver.
             false if unwritten > new => return,
             false => {
@@ -161,6 +178,7 @@ impl Wire {
 
     /// Writes everything that callers have added, until a write fails.
     fn flush(&self, stream: &mut Outgoing, context: &mut Context<'_>) -> Poll<()> {
+        stream.is_blocked = true;
         while stream.failure.is_none() {
             let Some(transport) = &mut stream.transport else { break };
             if stream.done == stream.bytes.len() {
@@ -182,6 +200,7 @@ impl Wire {
                 Err(error) => stream.failure = Some(error),
             }
         }
+        stream.is_blocked = false;
         Poll::Ready(())
     }
 
@@ -263,13 +282,13 @@ impl Future for Driver {
 impl Driver {
     /// Reads and writes as much as it can. Completes with the reason when the connection has broken.
     fn work(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let is_early = {
+        let (is_early, has_unwritten) = {
             let mut state = self.wire.state();
             match &mut state.driver {
                 Some(waker) => waker.clone_from(context.waker()),
                 None => state.driver = Some(context.waker().clone()),
             }
-            std::mem::take(&mut state.flush) == Flush::AfterOthers
+            (std::mem::take(&mut state.flush) == Flush::AfterOthers, state.requests.unwritten() > 0)
         };
         if is_early {
             // The callers that can run now add their requests before the next call, which writes.
@@ -280,7 +299,7 @@ impl Driver {
             let read = {
                 let mut stream = self.wire.stream.lock().unwrap_or_else(PoisonError::into_inner);
                 let stream = &mut *stream;
-                if !is_early {
+                if !is_early && (has_unwritten || stream.is_blocked) {
                     _ = self.wire.flush(stream, context);
                 }
                 let Some(transport) = &mut stream.transport else {
@@ -332,7 +351,10 @@ impl Driver {
             };
             self.begin += used;
             match message {
-                None => return Ok(()),
+                None => {
+                    state.woken = self.woken.len();
+                    return Ok(());
+                }
                 Some(Message::Reply(value)) => {
                     if !state.requests.answer(value, &mut self.woken) {
                         return Err(io::Error::other("the server sent a reply to no request"));
@@ -360,11 +382,11 @@ impl Drop for Driver {
     }
 }
 
-/// While at most this many requests are under way, each is written at once.
+/// While there are at most this many callers, each writes its request at once.
 const ALONE: usize = 4;
 
 /// This many requests are written at once, so that the server has something to do.
-const CHUNK: usize = 16;
+const CHUNK: usize = 32;
 
 /// The most bytes that are written at once: a record of TLS. If a later record of the same write failed, TLS would not say that this one has
 /// left.

@@ -18,7 +18,7 @@ pub(super) struct Requests {
     out: Vec<u8>,
     /// How many bytes were ever added to `out`.
     added: u64,
-    /// How many requests `out` has.
+    /// How many requests are in `out`, or collected.
     unwritten: usize,
     collected: Option<Collected>,
     /// True if the server did not know the script for [`Collected`], and has not got its source since.
@@ -93,7 +93,6 @@ impl Requests {
             self.close_collection();
         }
         let slot = self.slot();
-        self.unwritten += 1;
         let collected = self.collected.get_or_insert_with(|| Collected {
             command: new(take(&mut self.has_lost_script)),
             names: Vec::with_capacity(MOST_TOGETHER),
@@ -115,7 +114,6 @@ impl Requests {
         let before = self.out.len();
         command.write(&mut self.out);
         self.added += (self.out.len() - before) as u64;
-        self.unwritten += 1;
         self.expected.push_back(Expected { whose, end: self.added });
     }
 
@@ -181,6 +179,7 @@ impl Requests {
 
     fn slot(&mut self) -> u32 {
         self.waiting += 1;
+        self.unwritten += 1;
         match self.free.pop() {
             Some(slot) => {
                 self.slots[slot as usize] = Slot::Waiting(None);
