@@ -112,7 +112,7 @@ impl Marker {
 
     /// The script that reads the marker, and stamps it if necessary.
     pub(super) fn stamping(&self) -> Command {
-        let script = Command::new("EVAL").arg(include_str!("marker.lua")).number(1);
+        let script = Command::new("EVAL").arg(include_str!("scripts/marker.lua")).number(1);
         // In whole seconds, so a replica may have been silent for one more.
         script.arg(&self.key).number(self.cut_off.as_secs().saturating_sub(1).max(1))
     }

@@ -8,15 +8,10 @@
 --        r  release:          the queue's key
 -- Reply  for each request: nil: send it alone; {holder's token, milliseconds left or -1}: another token has the lease;
 --        a number: done. For f the number is the fence counter, for x minus the counter.
--- Called by RedisNode::together. It names no KEYS, because it never runs on a cluster.
+-- Called by RedisNode::together, after fence.lua. It names no KEYS, because it never runs on a cluster.
 --
 -- Each command is a pcall. So the failure of one request does not affect the others.
 local call, replies, at, now = redis.pcall, {}, 1, nil
-
-local function counter_at(key)
-  local text = call('GET', key)
-  return not text and 0 or type(text) == 'string' and string.find(text, '^%d+$') and tonumber(text) or 9007199254740992
-end
 
 local function taken(lease, token)
   local holder = call('GET', lease)
@@ -35,9 +30,9 @@ while ARGV[at] do
   else
     local key, proposal, retention = ARGV[at + 4], ARGV[at + 5], ARGV[at + 6]
     at = at + 3
-    local counter, fence = counter_at(key), tonumber(proposal)
     if kind == 'x' then
-      if counter >= fence and counter <= 9007199254740991 and call('GET', lease) == token
+      local counter = counter_at(key)
+      if is_fence(counter) and counter >= tonumber(proposal) and call('GET', lease) == token
         and call('PEXPIRE', key, retention) == 1 and call('PEXPIRE', lease, last) == 1 then
         reply = -counter
       end
@@ -46,18 +41,15 @@ while ARGV[at] do
         local time = call('TIME')
         now = time[1] and time[1] * 1000000 + time[2]
       end
-      -- As next_fence in fence.lua.
+      local fence, text
       if now then
-        local least = counter == 0 and math.max(now - 1000000, 1) or counter + 1
-        fence = math.max(least, math.min(fence, now + 1000000))
+        fence, text = next_fence(key, proposal, now)
       end
-      if now and fence <= 9007199254740991 then
+      if is_fence(fence) then
         local set = call('SET', lease, token, 'NX', 'PX', last)
         if not set then
           reply = taken(lease, token)
         elseif set.ok then
-          -- The server needs a microsecond to write such a number, and usually has it as a text already.
-          local text = fence == tonumber(proposal) and proposal or string.format('%.0f', fence)
           local counted = call('SET', key, text, 'PX', retention)
           if counted.ok then
             reply = fence

@@ -19,29 +19,22 @@ local function counter_at(key)
     return 0
   end
   local counter = type(text) == 'string' and string.find(text, '^%d+$') and tonumber(text)
-  return (is_fence(counter) or text == '9007199254740992') and counter or nil
+  return counter and (counter < 9007199254740992 or text == '9007199254740992') and counter or nil
 end
 
 -- The counter after a grant: at least one more than before, and up to the proposed fence. The proposal takes it at most
 -- a second ahead of this server's clock. A new counter is at most a second behind that clock.
 -- 2^53: the counter is at its end. nil: the key holds something else.
+-- Also returns the number as a text. That is usually the proposal, which saves the server a microsecond.
 local function next_fence(key, proposal, now)
   local counter = counter_at(key)
   if not counter then
     return nil
   end
-  local least = counter == 0 and math.max(now - 1000000, 1) or counter + 1
-  return math.min(math.max(least, math.min(tonumber(proposal), now + 1000000)), 9007199254740992)
-end
-
--- Raises a lower counter to this fence. Returns the counter.
-local function raised(key, fence, retention)
-  local counter = counter_at(key)
-  if counter and counter >= tonumber(fence) then
-    redis.call('PEXPIRE', key, retention)
-    return counter
+  local least, wanted = counter == 0 and math.max(now - 1000000, 1) or counter + 1, tonumber(proposal)
+  if least <= wanted and wanted <= now + 1000000 then
+    return wanted, proposal
   end
-  redis.call('SET', key, fence, 'PX', retention)
-  return tonumber(fence)
+  local fence = math.min(math.max(least, math.min(wanted, now + 1000000)), 9007199254740992)
+  return fence, string.format('%.0f', fence)
 end
-

@@ -1,0 +1,37 @@
+-- Grants the lease if the name is free, and raises the fence counter. If this token already has the lease, restarts its
+-- expiry.
+--
+-- KEYS[1]  the lease: the lock's name
+-- KEYS[2]  the fence counter
+-- ARGV[1]  token
+-- ARGV[2]  expiry, milliseconds
+-- ARGV[3]  the proposed fence
+-- ARGV[4]  retention of the fence counter, milliseconds
+-- Reply    the fence counter: granted; {holder's token, milliseconds left or -1}: taken
+-- Called by RedisNode::acquire, after fence.lua.
+local call, lease, key = redis.call, KEYS[1], KEYS[2]
+-- The user may lack this permission. A script that fails later keeps the changes that it has made.
+local now = now_micros()
+local is_new, fence, text = call('SET', lease, ARGV[1], 'NX', 'PX', ARGV[2]), 0, nil
+if not is_new then
+  local holder = call('GET', lease)
+  if holder ~= ARGV[1] then
+    return {string.sub(holder, 1, 512), call('PTTL', lease)}
+  end
+  fence = counter_at(key)
+end
+if fence == 0 then
+  fence, text = next_fence(key, ARGV[3], now)
+end
+if not is_fence(fence) then
+  if is_new then
+    call('DEL', lease)
+  end
+  return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is no number, or at its end')
+end
+call('SET', key, text or fence, 'PX', ARGV[4])
+-- A delayed request must not shorten a lease that was extended since.
+if not is_new and call('PTTL', lease) < tonumber(ARGV[2]) then
+  call('PEXPIRE', lease, ARGV[2])
+end
+return fence

@@ -1,0 +1,70 @@
+//! The scripts that run on the server. Each `.lua` file has a header with its keys, arguments and reply.
+
+use std::sync::LazyLock;
+
+use super::client::{Command, Effect};
+use super::keys::Key;
+
+/// A script's source, and the SHA-1 by which the server knows it.
+pub(super) struct Script {
+    source: String,
+    hash: String,
+    effect: Effect,
+}
+
+/// Declares scripts, each with its effect and the files that it consists of.
+macro_rules! scripts {
+    ($($name:ident, $effect:ident: $($file:literal)+;)*) => {$(
+        pub(super) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(Effect::$effect, &[$(include_str!(concat!($file, ".lua"))),+]));
+    )*};
+}
+
+scripts! {
+    ACQUIRE, Grants: "acquire";
+    ACQUIRE_FENCED, Grants: "fence" "acquire_fenced";
+    ACQUIRE_SHARED, Grants: "fence" "readers" "place" "queue" "acquire_shared";
+    BATCH, Grants: "fence" "batch";
+    ENTER, Queues: "place" "enter_taken" "fence" "readers" "queue" "enter";
+    EXTEND, Grants: "fence" "raise" "extend";
+    EXTEND_SHARED, Grants: "fence" "raise" "readers" "extend_shared";
+    RELEASE, None: "release_alone" "fence" "readers" "place" "queue" "release";
+    RELEASE_SHARED, None: "release_shared" "fence" "readers" "place" "queue" "release";
+    INSPECT, None: "fence" "readers" "place" "inspect";
+    PERMITTED, None: "permitted";
+    LIST, None: "fence" "list";
+}
+
+impl Script {
+    /// Leaves out the comments: they are half of the bytes that each new connection sends, and that both sides hash.
+    fn new(effect: Effect, files: &[&str]) -> Self {
+        let lines = files.iter().flat_map(|file| file.split_inclusive('\n')).map(str::trim_ascii_start);
+        let source: String = lines.filter(|line| !line.starts_with("--")).collect();
+        Self { hash: sha1_smol::Sha1::from(&source).digest().to_string(), source, effect }
+    }
+
+    /// Loads the script into the server's cache without running it.
+    pub(super) fn load(&self) -> Command {
+        Command::new("SCRIPT").arg("LOAD").arg(&self.source)
+    }
+
+    /// Runs the cached script on `keys`. The caller adds the arguments.
+    pub(super) fn by_hash(&self, keys: &[Key<'_>]) -> Command {
+        called("EVALSHA", &self.hash, keys).with_effect(self.effect)
+    }
+
+    /// Runs the script from its source, which also caches it. The caller adds the arguments.
+    pub(super) fn by_source(&self, keys: &[Key<'_>]) -> Command {
+        called("EVAL", &self.source, keys).with_effect(self.effect)
+    }
+}
+
+fn called(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
+    // Room for a token and a few numbers.
+    const ARGUMENTS: (usize, usize) = (5, 120);
+    let bytes: usize = keys.iter().flatten().map(|part| part.len()).sum();
+    let command =
+        Command::with_room(verb, 2 + keys.len() + ARGUMENTS.0, script.len() + 1 + bytes + ARGUMENTS.1);
+    let command = command.arg(script).number(keys.len() as u64);
+    keys.iter().fold(command, |command, key| command.joined(key))
+}

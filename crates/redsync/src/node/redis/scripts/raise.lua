@@ -1,0 +1,13 @@
+-- Precedes the scripts that extend leases, after fence.lua.
+
+-- Raises a lower counter to this fence. Returns the counter.
+local function raised(key, fence, retention)
+  local counter = counter_at(key)
+  if counter and counter >= tonumber(fence) then
+    redis.call('PEXPIRE', key, retention)
+    return counter
+  end
+  redis.call('SET', key, fence, 'PX', retention)
+  return tonumber(fence)
+end
+
