@@ -1,9 +1,7 @@
 //! `redsync ask`: a request to the holder, and `--payload`, what the holder says about its work.
 
-mod support;
-
+use crate::support::{Machine, SOON, is_alive};
 use redsync_testkit::{servers, wait_until};
-use support::{Machine, SOON, is_alive};
 
 #[test]
 fn a_command_gets_its_signal_when_somebody_asks_for_its_lock() {

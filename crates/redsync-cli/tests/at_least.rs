@@ -1,11 +1,9 @@
 //! `run --at-least`: the lock stays closed after a short command.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::Machine;
 use redsync_testkit::RedisServer;
-use support::Machine;
 
 #[test]
 fn at_least_keeps_the_lock_closed_after_a_short_command() {

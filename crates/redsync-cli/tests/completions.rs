@@ -1,11 +1,9 @@
 //! Runs the completion scripts in the shells themselves. Skips zsh and fish if they are not installed.
 
-mod support;
-
 use std::fs;
 use std::process::Command;
 
-use support::{Machine, Outcome, finish};
+use crate::support::{Machine, Outcome, finish};
 
 /// A command with a unique name.
 const COMMAND: &str = "zebra-crossing-job";

@@ -1,13 +1,11 @@
 //! `redsync run` as the first process of a container, which inherits all orphans.
 
-mod support;
-
 use std::fs;
 use std::path::Path;
 
+use crate::support::{Machine, Running, SOON};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use support::{Machine, Running, SOON};
 
 /// Starts `redsync run` as the first process of a PID namespace.
 #[track_caller]

@@ -1,45 +1,40 @@
 //! Many processes increment a counter under one lock.
 
-mod support;
-
 use std::fs;
 use std::thread;
-use std::time::Instant;
 
-use redsync_testkit::{servers, wait_until};
+use crate::support::{Machine, SOON, is_alive, locks_on};
+use redsync_testkit::{repetitions, servers, wait_until};
 use rustix::process::Signal;
-use support::{Machine, SOON, is_alive, locks_on};
 
 const PROCESSES: usize = 8;
-const ROUNDS: usize = 50;
 
 #[test]
-fn eight_processes_count_to_400_on_one_machine() {
-    count_to_400(&Machine::new());
+fn eight_processes_count_on_one_machine() {
+    count(&Machine::new());
 }
 
 #[test]
-fn eight_processes_count_to_400_across_three_nodes() {
+fn eight_processes_count_across_three_nodes() {
     let servers = servers(3);
-    count_to_400(&Machine::with_nodes(&servers));
+    count(&Machine::with_nodes(&servers));
     assert!(servers.iter().all(|server| locks_on(server).is_empty()));
 }
 
-fn count_to_400(machine: &Machine) {
+fn count(machine: &Machine) {
     fs::write(machine.path("f"), "0\n").unwrap();
-    let began = Instant::now();
+    let rounds = repetitions(8, 50);
     thread::scope(|scope| {
         for _ in 0..PROCESSES {
             scope.spawn(|| {
-                for _ in 0..ROUNDS {
+                for _ in 0..rounds {
                     let outcome = machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
                     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
                 }
             });
         }
     });
-    eprintln!("counted to 400 in {:?}", began.elapsed());
-    assert_eq!(machine.read("f"), "400\n");
+    assert_eq!(machine.read("f"), format!("{}\n", PROCESSES * rounds));
 }
 
 #[test]
@@ -60,7 +55,7 @@ fn other_processes_continue_after_the_expiry_of_a_killed_holder() {
         assert_eq!(machine.read("f"), "0\n");
         doomed.signal(Signal::KILL);
         let killed = doomed.outcome();
-        assert_eq!(support::ended_by(&killed), Some(9), "{killed}");
+        assert_eq!(crate::support::ended_by(&killed), Some(9), "{killed}");
     });
     assert_eq!(machine.read("f"), "35\n");
     wait_until("the orphan is gone", SOON, || !is_alive(&orphan));

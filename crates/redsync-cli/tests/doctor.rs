@@ -1,13 +1,11 @@
 //! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can take locks.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Machine, Outcome, SOON, finish};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{Cluster, Proxy, RedisServer, ServerBuilder, servers, wait_until};
 use serde_json::Value;
-use support::{Machine, Outcome, SOON, finish};
 
 const OPERATING: &str = include_str!("../../../docs/operating.md");
 

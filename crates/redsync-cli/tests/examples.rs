@@ -1,8 +1,6 @@
 //! Runs every example of the help, the manual page and the README: with commands that succeed, with commands
 //! that fail, and while another client holds the lock. The tests find new examples by themselves.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs::{self, Permissions};
@@ -10,8 +8,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::{Machine, Outcome, Running, SOON, finish, locks_on};
 use redsync_testkit::{RedisServer, wait_until};
-use support::{Machine, Outcome, Running, SOON, finish, locks_on};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 

@@ -1,9 +1,7 @@
 //! A failover behind a stable address: commands keep their locks, and no process needs a restart.
 
-mod support;
-
+use crate::support::{Machine, SOON};
 use redsync_testkit::{Pair, wait_until};
-use support::{Machine, SOON};
 
 #[test]
 fn a_command_keeps_its_lock_through_a_failover_and_a_waiter_gets_it_in_its_turn() {

@@ -1,15 +1,13 @@
 //! Fences: in the command's environment, in leases, in `status`, and with broken counters.
 
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use crate::support::{Machine, Outcome, SOON, finish};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
-use support::{Machine, Outcome, SOON, finish};
 
 /// A lock whose lease outlasts the test without a renewal.
 const LONG: &str = "--expiry 1h backup";
@@ -57,7 +55,7 @@ fn no_fence_hides_an_outer_fence_from_the_command() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let script = "echo ${REDSYNC_FENCE-none}";
-        let mut command = machine.command(support::run_arguments("-q --no-fence backup", script));
+        let mut command = machine.command(crate::support::run_arguments("-q --no-fence backup", script));
         let outcome = finish(command.env("REDSYNC_FENCE", "5"));
         assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "none\n"), "{outcome}");
 

@@ -1,12 +1,10 @@
 //! Unreliable nodes: recently restarted, or unfit to hold locks.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, Outcome};
 use redsync_testkit::{RedisServer, Sentinels, servers};
 use serde_json::Value;
-use support::{Machine, Outcome};
 
 /// Longer than any test, so that new servers do not vote until its end.
 const LONG: &str = "--expiry 1h backup";
@@ -46,7 +44,7 @@ fn restarted_nodes_vote_at_once_without_the_restart_guard() {
     let outcome = machine.run_sh(&format!("--restart-guard off --try {LONG}"), "exit 4");
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(4), ""), "{outcome}");
     let mut command = machine.command(["lock", "--try", "other"]);
-    let outcome = support::finish(command.env("REDSYNC_RESTART_GUARD", "off"));
+    let outcome = crate::support::finish(command.env("REDSYNC_RESTART_GUARD", "off"));
     assert_eq!(outcome.code, Some(0), "{outcome}");
 }
 
@@ -159,7 +157,8 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
 fn run_warns_of_an_unfit_node_before_its_command_starts() {
     let evicting = evicting();
     let machine = Machine::with_nodes([&evicting]);
-    let outcome = support::finish(&mut machine.shell("exec 2>&1; exec $redsync run backup -- echo command"));
+    let outcome =
+        crate::support::finish(&mut machine.shell("exec 2>&1; exec $redsync run backup -- echo command"));
     assert_eq!(outcome.stdout.lines().last(), Some("command"), "{outcome}");
     assert_eq!(outcome.stdout.lines().count(), 2, "{outcome}");
 }
@@ -200,7 +199,7 @@ fn a_hung_node_does_not_hide_warnings_about_others() {
     others[0].pause();
     let go = machine.fifo("go");
     let running = machine.start_sh("--expiry 1m backup", "read line < go");
-    redsync_testkit::wait_until("redsync warns", support::SOON, || {
+    redsync_testkit::wait_until("redsync warns", crate::support::SOON, || {
         running.stderr().contains("unfit to hold locks")
     });
     std::fs::write(go, "go\n").unwrap();

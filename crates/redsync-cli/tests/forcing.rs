@@ -1,12 +1,10 @@
 //! `unlock --force`: takes a lock from its holder.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, SOON};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use serde_json::Value;
-use support::{Machine, SOON};
 
 #[test]
 fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {

@@ -1,12 +1,10 @@
 //! A hung minority delays no command, and redsync still releases its lease on a slow node.
 
-mod support;
-
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, SOON};
 use redsync_testkit::{Proxy, servers, wait_until};
-use support::{Machine, SOON};
 
 /// The limit allows for a busy machine. Waiting for a hung node would take longer even on an idle one.
 const TOLERANCE: Duration = Duration::from_millis(350);

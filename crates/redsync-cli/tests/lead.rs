@@ -1,12 +1,10 @@
 //! `redsync lead` keeps a command running on one machine at a time, and `redsync leader` prints who leads.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, Running, SOON, finish, is_alive, locks_on};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
-use support::{Machine, Running, SOON, finish, is_alive, locks_on};
 
 /// Starts a candidate with these options, and the shell text `script` as its command.
 #[track_caller]

@@ -1,14 +1,12 @@
 //! `lock`, `extend`, `unlock` and `status`.
 
-mod support;
-
 use std::fs::{self, File};
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::support::{Machine, Outcome, SOON, finish, locks_on};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use serde_json::Value;
-use support::{Machine, Outcome, SOON, finish, locks_on};
 
 #[test]
 fn lock_status_extend_and_unlock_share_a_lease() {

@@ -1,12 +1,10 @@
 //! A lying server costs the command no memory, and does not keep it from locking on honest nodes.
 
-mod support;
-
 use std::fs;
 use std::time::Duration;
 
+use crate::support::Machine;
 use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers};
-use support::Machine;
 
 /// The command's limit for its peak memory, in KiB.
 const MOST: u64 = 64 * 1024;

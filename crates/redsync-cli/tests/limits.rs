@@ -1,13 +1,11 @@
 //! `--max-hold` and `--timeout-factor`.
 
-mod support;
-
 use std::fs;
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, SOON, is_alive, locks_on};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
-use support::{Machine, SOON, is_alive, locks_on};
 
 #[test]
 fn run_ends_a_command_at_its_maximum_hold_and_says_so() {

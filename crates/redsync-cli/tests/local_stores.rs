@@ -1,15 +1,13 @@
 //! Local stores: whose locks they keep, when redsync mentions that, and which files it refuses.
 
-mod support;
-
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::support::{Machine, Outcome, finish, locks_on};
 use redsync_testkit::RedisServer;
 use rustix::process::geteuid;
-use support::{Machine, Outcome, finish, locks_on};
 
 fn user_name() -> String {
     let output = Command::new("id").arg("-un").output().unwrap();

@@ -1,12 +1,10 @@
 //! `--lock-delay`: a lock that its command has lost stays closed for a while.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::Machine;
 use redsync_testkit::RedisServer;
 use rustix::process::Signal;
-use support::Machine;
 
 #[test]
 fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {

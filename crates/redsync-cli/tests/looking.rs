@@ -1,11 +1,9 @@
 //! `status`, `ls` and `--version`.
 
-mod support;
-
+use crate::support::{Machine, Outcome, finish};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{RedisServer, servers};
 use serde_json::Value;
-use support::{Machine, Outcome, finish};
 
 #[test]
 fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
@@ -166,7 +164,7 @@ fn ls_shows_the_number_of_waiters() {
     let machine = Machine::with_nodes([&server]);
     let _holder = machine.hold("backup");
     let _waiters = [machine.start_sh("backup", "true"), machine.start_sh("backup", "true")];
-    redsync_testkit::wait_until("both wait", support::SOON, || server.waiting("backup") == 2);
+    redsync_testkit::wait_until("both wait", crate::support::SOON, || server.waiting("backup") == 2);
     let text = machine.redsync(["ls"]);
     assert!(text.stdout.trim_end().ends_with("  2 waiters"), "{text}");
 }
@@ -206,7 +204,7 @@ fn ls_hides_other_keys_and_all_shows_possible_locks() {
     // A redsync client waits for another library's lock, which has no expiry.
     server.set("foreign", "token", None);
     let _waiter = machine.start_sh("foreign", "true");
-    redsync_testkit::wait_until("it waits", support::SOON, || server.waiting("foreign") == 1);
+    redsync_testkit::wait_until("it waits", crate::support::SOON, || server.waiting("foreign") == 1);
 
     let names = |arguments: &[&str]| -> Vec<String> {
         let outcome = machine.redsync(arguments);

@@ -1,12 +1,10 @@
 //! `redsync run` ends its command if the lock is lost, and exits with 74.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, Running, SOON, is_alive};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Machine, Running, SOON, is_alive};
 
 #[test]
 fn run_ends_a_command_whose_lock_another_client_took_and_leaves_the_lock_alone() {

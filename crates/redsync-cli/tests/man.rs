@@ -1,13 +1,11 @@
 //! The manual page and the tables of the help.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use support::Machine;
+use crate::support::Machine;
 
 #[test]
 fn the_manual_page_is_well_formed() {

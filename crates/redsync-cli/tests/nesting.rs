@@ -1,9 +1,7 @@
 //! `redsync` within `redsync run`: it refuses to wait for a lock that the outer command holds.
 
-mod support;
-
+use crate::support::{Machine, Running, finish, is_alive};
 use redsync_testkit::RedisServer;
-use support::{Machine, Running, finish, is_alive};
 
 #[test]
 fn run_and_lock_refuse_a_lock_that_an_enclosing_run_holds() {

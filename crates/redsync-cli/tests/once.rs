@@ -1,12 +1,10 @@
 //! `redsync once`: a command that runs once in each period.
 
-mod support;
-
 use std::env;
 
+use crate::support::{Machine, Running};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{RedisServer, faketime_library, servers};
-use support::{Machine, Running};
 
 #[test]
 fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {

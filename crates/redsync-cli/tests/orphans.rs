@@ -1,17 +1,15 @@
 //! After redsync's death, the kernel sends SIGTERM to its command, and the watcher ends the remaining
 //! processes before the lock expires.
 
-mod support;
-
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::support::{Machine, Running, SOON, ended_by, is_alive};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Machine, Running, SOON, ended_by, is_alive};
 
 /// The kernel signals at once. The rest is for a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(1);

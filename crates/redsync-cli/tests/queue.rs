@@ -1,14 +1,12 @@
 //! The queue: its order, its reports, and waiters that leave.
 
-mod support;
-
 use std::fs;
 use std::time::Duration;
 
+use crate::support::{Machine, Running, SOON, ended_by, is_stopped, locks_on};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
-use support::{Machine, Running, SOON, ended_by, is_stopped, locks_on};
 
 /// A lock whose leases outlast the test, so that a waiter can only get it by a hand-over.
 const LONG: &str = "--expiry 1h backup";

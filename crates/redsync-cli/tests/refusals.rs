@@ -1,16 +1,14 @@
 //! Errors that waiting cannot cure: redsync exits at once, with advice and its own exit code, even if it may
 //! wait.
 
-mod support;
-
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use crate::support::{Machine, Outcome};
 use redsync_testkit::{RedisServer, servers};
 use serde_json::Value;
-use support::{Machine, Outcome};
 
 /// Far less than the expiry (1 min) and the wait (1 h) of these calls.
 const AT_ONCE: Duration = Duration::from_secs(10);
@@ -150,8 +148,9 @@ fn an_unusable_store_exits_with_73_at_once() {
 
     fs::write(machine.path("file"), "").unwrap();
     let mut command = machine.command(["run", "job", "--", "true"]);
-    let outcome =
-        support::finish(command.env("XDG_STATE_HOME", machine.path("file")).env_remove("REDSYNC_NODES"));
+    let outcome = crate::support::finish(
+        command.env("XDG_STATE_HOME", machine.path("file")).env_remove("REDSYNC_NODES"),
+    );
     assert_eq!(outcome.code, Some(73), "{outcome}");
     assert!(outcome.stderr.contains("cannot create "), "{outcome}");
 }
@@ -172,7 +171,7 @@ fn json_errors_name_the_remedy() {
     let machine = Machine::with_nodes([&servers[0]]);
     let urls = [servers[0].url(), url(&servers[1], ":wrong"), url(&servers[2], ":wrong")].join(",");
     let mut command = machine.command(["run", "--json", "--expiry", "60s", "job", "--", "true"]);
-    let outcome: Outcome = support::finish(command.env("REDSYNC_NODES", urls));
+    let outcome: Outcome = crate::support::finish(command.env("REDSYNC_NODES", urls));
     assert_eq!(outcome.code, Some(77), "{outcome}");
     let said: Value = serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
     assert_eq!((&said["error"], &said["remedy"]), (&"no_quorum".into(), &"access".into()), "{outcome}");

@@ -1,16 +1,14 @@
 //! `redsync run` as an ordinary user, with a command that becomes another user. redsync reports the processes
 //! that it may not signal.
 
-mod support;
-
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, Outcome, Running, SOON, is_alive, is_stopped};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use support::{Machine, Outcome, Running, SOON, is_alive, is_stopped};
 
 /// A machine with a setuid program that makes its caller root. An ordinary user may use all files.
 struct Shared(Machine);
@@ -28,7 +26,7 @@ impl Shared {
         place(env!("CARGO_BIN_EXE_redsync"), "redsync", 0o755);
         place("/usr/bin/setpriv", "setpriv", 0o4755);
         let shared = Self(machine);
-        let user = support::finish(&mut shared.0.shell(&format!("exec {USER} {ROOT} id -ru")));
+        let user = crate::support::finish(&mut shared.0.shell(&format!("exec {USER} {ROOT} id -ru")));
         assert_eq!(user.stdout, "0\n", "is the directory for temporary files mounted `nosuid`? {user}");
         shared
     }
@@ -201,7 +199,8 @@ fn run_warns_of_a_setuid_command_before_its_start() {
     let outcome = shared.start("PATH=.:$PATH; run backup -- setpriv --reuid 0 true").outcome();
     assert!(outcome.stderr.contains("command \"setpriv\" runs as root"), "{outcome}");
     // Root may signal every process.
-    let outcome = support::finish(&mut shared.0.shell(&format!("exec ./redsync run backup -- {ROOT} true")));
+    let outcome =
+        crate::support::finish(&mut shared.0.shell(&format!("exec ./redsync run backup -- {ROOT} true")));
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
 }
 

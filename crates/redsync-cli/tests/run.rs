@@ -1,14 +1,12 @@
 //! `redsync run`: the command's output, environment, exit code and signals.
 
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use crate::support::{Machine, Running, SOON, finish, is_alive, locks_on};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Machine, Running, SOON, finish, is_alive, locks_on};
 
 #[test]
 fn run_passes_on_the_commands_output_and_exit_code() {

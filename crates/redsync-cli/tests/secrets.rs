@@ -1,9 +1,7 @@
 //! No output shows a secret of an address.
 
-mod support;
-
+use crate::support::{Machine, finish};
 use redsync_testkit::addresses_with_secrets;
-use support::{Machine, finish};
 
 /// Each command gets every n-th address, with another kind of damage each time.
 const STEP: usize = 97;

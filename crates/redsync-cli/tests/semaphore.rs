@@ -1,12 +1,10 @@
 //! `redsync run --slots K NAME`: up to K commands at a time.
 
-mod support;
-
 use std::thread;
 
+use crate::support::{Machine, SOON, finish};
 use redsync_testkit::{servers, wait_until};
 use rustix::process::Signal;
-use support::{Machine, SOON, finish};
 
 #[test]
 fn up_to_k_commands_run_at_a_time_and_each_knows_its_slot() {

@@ -1,12 +1,10 @@
 //! `redsync run NAME --and NAME`: a command that holds several locks.
 
-mod support;
-
 use std::fs;
 use std::thread;
 
+use crate::support::{Machine, SOON, finish, locks_on, run_arguments};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{Machine, SOON, finish, locks_on, run_arguments};
 
 #[test]
 fn the_command_runs_under_all_locks_and_knows_their_fences() {

@@ -1,9 +1,7 @@
 //! `--shared`: commands that read hold a lock together.
 
-mod support;
-
+use crate::support::{Machine, SOON, finish};
 use redsync_testkit::{servers, wait_until};
-use support::{Machine, SOON, finish};
 
 #[test]
 fn commands_that_read_run_together_and_one_that_writes_runs_alone() {

@@ -1,14 +1,12 @@
 //! A signal that stops `redsync run` also stops its command. After SIGCONT, redsync checks the lock before
 //! the command continues.
 
-mod support;
-
 use std::fs;
 use std::os::unix::process::CommandExt;
 
+use crate::support::{Machine, Running, SOON, is_stopped, locks_on, run_arguments};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
-use support::{Machine, Running, SOON, is_stopped, locks_on, run_arguments};
 
 /// Starts redsync in its own process group, as a shell with job control does. The kernel does not stop an
 /// orphaned group.

@@ -1,10 +1,8 @@
 //! Which nodes a command uses, and how it says so.
 
-mod support;
-
+use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
 use serde_json::{Value, json};
-use support::{Machine, finish};
 
 #[test]
 fn a_lease_from_other_nodes_has_not_ended() {

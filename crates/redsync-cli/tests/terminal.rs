@@ -1,7 +1,5 @@
 //! `redsync` at a terminal: the progress of a wait, prompts, and the terminal's signals.
 
-mod support;
-
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::process::{Child, Stdio};
@@ -9,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::{Machine, SOON, is_stopped};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use support::{Machine, SOON, is_stopped};
 
 /// A pseudo-terminal with a shell script in its foreground.
 struct Terminal {

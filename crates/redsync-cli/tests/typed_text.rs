@@ -1,13 +1,11 @@
 //! Leases, names, durations and commands as people save, copy and type them.
 
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use crate::support::{Machine, Outcome, finish};
 use redsync_testkit::RedisServer;
 use serde_json::Value;
-use support::{Machine, Outcome, finish};
 
 /// What editors, shells and mail programs make of a file with this line.
 fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {

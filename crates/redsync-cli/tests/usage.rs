@@ -1,9 +1,7 @@
 //! Usage errors, the help, and secrets that redsync never prints.
 
-mod support;
-
+use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
-use support::{Machine, finish};
 
 #[test]
 fn a_usage_error_exits_with_64_and_suggests_a_correction() {

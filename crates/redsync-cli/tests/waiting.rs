@@ -1,14 +1,12 @@
 //! How commands wait for a lock, and how the wait ends.
 
-mod support;
-
 use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::{Machine, SOON, locks_on};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::Signal;
-use support::{Machine, SOON, locks_on};
 
 #[test]
 fn try_exits_at_once_and_names_the_holder() {

@@ -1,9 +1,7 @@
 //! `run --warn-signal`: the command hears of a lock that is at risk, and can save its state.
 
-mod support;
-
+use crate::support::{Machine, SOON};
 use redsync_testkit::{RedisServer, wait_until};
-use support::{Machine, SOON};
 
 #[test]
 fn the_command_gets_the_signal_once_while_renewal_fails() {

@@ -1,9 +1,7 @@
 //! The border between redsync's own arguments and the command's.
 
-mod support;
-
+use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
-use support::{Machine, finish};
 
 #[test]
 fn the_command_begins_at_the_first_word_after_the_name_that_is_no_option() {

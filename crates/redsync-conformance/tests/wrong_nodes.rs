@@ -6,8 +6,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream;
 use redsync_conformance::{Report, check, clauses};
+use redsync_testkit::repetitions;
 use tokio::runtime::Runtime;
 
 use self::wrong_node::{Defect, WrongNode};
@@ -15,7 +17,7 @@ use self::wrong_node::{Defect, WrongNode};
 /// Each test checks one defect and the clauses that it must break: `only` these, or `at_least` these.
 macro_rules! defects {
     ($($test:ident: $defect:ident breaks $extent:ident [$($clause:ident),* $(,)?],)*) => {
-        const DEFECTS: &[Defect] = &[$(Defect::$defect),*];
+        const DEFECTS: &[(Defect, &[&str])] = &[$((Defect::$defect, &[$(stringify!($clause)),*])),*];
         $(
             #[test]
             fn $test() {
@@ -720,8 +722,9 @@ defects! {
 }
 
 #[test]
+#[ignore = "needs all clauses for all defects: scripts/soak"]
 fn every_clause_fails_for_a_defect() {
-    let broken: BTreeSet<&str> = REPORTS.values().flat_map(broken_by).collect();
+    let broken: BTreeSet<&str> = BROKEN.values().flatten().copied().collect();
     let never: Vec<&str> =
         clauses().iter().map(|clause| clause.name).filter(|clause| !broken.contains(clause)).collect();
     assert_eq!(never, Vec::<&str>::new());
@@ -729,7 +732,8 @@ fn every_clause_fails_for_a_defect() {
 
 #[test]
 fn every_clause_appears_once_in_the_report() {
-    for (defect, report) in &*REPORTS {
+    for defect in [Defect::OneQueuePerToken, Defect::Faults] {
+        let report = &report_of(defect);
         let mut reported: Vec<&str> = broken_by(report).chain(report.passed().iter().copied()).collect();
         let mut clauses: Vec<&str> = clauses().iter().map(|clause| clause.name).collect();
         reported.sort_unstable();
@@ -744,12 +748,12 @@ fn every_clause_appears_once_in_the_report() {
   one_token_can_wait_for_several_locks
     expected  inspect of ")]
 fn assert_ok_panics_with_the_broken_clauses() {
-    REPORTS[&Defect::OneQueuePerToken].assert_ok();
+    report_of(Defect::OneQueuePerToken).assert_ok();
 }
 
 #[test]
 fn the_report_of_a_correct_node_is_one_line() {
-    let text = REPORTS[&Defect::RoundsExpiriesUpToSeconds].to_string();
+    let text = report_of(Defect::RoundsExpiriesUpToSeconds).to_string();
     assert_eq!(text, "wrong:RoundsExpiriesUpToSeconds keeps all 158 clauses of the node contract");
 }
 
@@ -777,30 +781,34 @@ async fn actual_result_of_the_first_clause(defect: Defect) -> String {
 }
 
 fn only(defect: Defect, expected: &[&str]) {
-    let report = &REPORTS[&defect];
-    assert_eq!(broken_by(report).collect::<Vec<_>>(), expected, "{report}");
+    assert_eq!(BROKEN[&defect], expected);
 }
 
 fn at_least(defect: Defect, expected: &[&str]) {
-    let report = &REPORTS[&defect];
-    let missed: Vec<_> =
-        expected.iter().filter(|&&clause| broken_by(report).all(|broken| broken != clause)).collect();
-    assert!(missed.is_empty(), "not broken, but should be: {missed:?}; {report}");
+    let missed: Vec<_> = expected.iter().filter(|clause| !BROKEN[&defect].contains(clause)).collect();
+    assert!(missed.is_empty(), "not broken, but should be: {missed:?}");
+}
+
+fn report_of(defect: Defect) -> Report {
+    Runtime::new().expect("a runtime starts").block_on(check(Arc::new(WrongNode::new(defect))))
 }
 
 fn broken_by(report: &Report) -> impl Iterator<Item = &'static str> {
     report.failures().iter().map(|failure| failure.clause)
 }
 
-/// Checks all defects once and concurrently, because a suite mostly waits. Limits their number so that the
-/// load does not affect the result.
-static REPORTS: LazyLock<HashMap<Defect, Report>> = LazyLock::new(|| {
-    const AT_A_TIME: usize = 8;
-    let all = async {
-        let reports = DEFECTS
+/// The clauses that each defect breaks: of those that must notice it, or under `scripts/soak` of all. Checks several defects at a time,
+/// because a clause mostly waits.
+static BROKEN: LazyLock<HashMap<Defect, Vec<&str>>> = LazyLock::new(|| {
+    let broken = DEFECTS.iter().map(|&(defect, expected)| async move {
+        let (node, all) = (Arc::new(WrongNode::new(defect)), clauses());
+        let chosen = all
             .iter()
-            .map(|&defect| async move { (defect, check(Arc::new(WrongNode::new(defect))).await) });
-        stream::iter(reports).buffer_unordered(AT_A_TIME).collect().await
-    };
-    Runtime::new().expect("a runtime starts").block_on(all)
+            .filter(|clause| repetitions(expected.is_empty() || expected.contains(&clause.name), true));
+        let verdicts = join_all(chosen.map(|clause| clause.check(node.clone()))).await;
+        (defect, verdicts.into_iter().filter_map(|verdict| Some(verdict.err()?.clause)).collect())
+    });
+    Runtime::new()
+        .expect("a runtime starts")
+        .block_on(stream::iter(broken).buffer_unordered(repetitions(64, 12)).collect())
 });

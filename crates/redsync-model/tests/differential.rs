@@ -83,7 +83,9 @@ fn a_slip_in_a_node_is_found_and_shown_in_a_few_steps() {
 
 fn go_on(kinds: &str, mut world: World) {
     let requests = std::env::var("REDSYNC_DIFFERENTIAL_OPERATIONS");
-    let requests = requests.map_or(REQUESTS, |number| number.parse().expect("it is a number"));
+    let requests = requests.map_or(redsync_testkit::repetitions(500, 3 * REQUESTS), |number| {
+        number.parse().expect("it is a number")
+    });
     let seed = seed();
     match hunt(&mut world, requests, seed) {
         Ok(asked) => println!("{kinds}: {asked} requests to each, REDSYNC_SEED={seed}: {:?}", world.sights),

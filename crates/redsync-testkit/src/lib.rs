@@ -42,6 +42,7 @@
 //! | `certificates` | a CA, a server and a client certificate |
 //! | `fuzz` | [`fuzz()`]: mutations of a small corpus, for parsers |
 //! | `secrets` | [`addresses_with_secrets`]: addresses that must not show a password |
+//! | `soak` | [`repetitions`] |
 //! | `wait` | [`wait_until`] |
 
 mod address;
@@ -65,6 +66,7 @@ mod resp;
 mod secrets;
 mod sentinel;
 mod server;
+mod soak;
 mod wait;
 mod watchdog;
 
@@ -81,4 +83,5 @@ pub use resp::Reply;
 pub use secrets::{Address, addresses_with_secrets};
 pub use sentinel::{Sentinels, SentinelsBuilder};
 pub use server::{RedisServer, servers};
+pub use soak::repetitions;
 pub use wait::wait_until;

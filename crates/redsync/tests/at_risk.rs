@@ -1,17 +1,13 @@
 //! `Guard::at_risk`: the warning before a loss.
 
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
-
 use std::time::Duration;
 
+use crate::support::stores::Stores;
+use crate::support::{DEADLINE, connect};
 use redsync::Redsync;
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync_testkit::servers;
-use stores::Stores;
-use support::{DEADLINE, connect};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 

@@ -1,18 +1,16 @@
 //! The blocking interface. Every operation works outside async code and inside it, and the end of a program
 //! releases its locks.
 
-mod support;
-
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, assert_contains, wait_until_empty};
 use redsync::blocking::Redsync;
 use redsync::inspect::LockState;
 use redsync::{Error, ErrorKind, LockOptions, Lost, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, wait_until_empty};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

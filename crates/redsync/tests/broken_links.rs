@@ -1,22 +1,18 @@
 //! Connections that break in different ways. The client replaces them soon, makes one new connection at a
 //! time, and no caller waits longer than for an answer.
 
-#[path = "support/route.rs"]
-mod route;
-mod support;
-
 use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use crate::support::route::Route;
+use crate::support::{DEADLINE, connect_to, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Redsync};
 use redsync_testkit::{RedisServer, wait_until};
-use route::Route;
 use rustix::net::{getpeername, sockopt};
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
-use support::{DEADLINE, connect_to, timed};
 
 /// A twentieth of the default expiry, 8 s.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(400);
@@ -221,7 +217,7 @@ async fn callers_of_a_silent_server_wait_one_request_deadline_at_most() {
 async fn callers_without_a_first_connection_wait_one_request_deadline_at_most() {
     let route = Route::open().await;
     route.proxy.black_hole();
-    let redsync = support::over([route.proxy.url()]);
+    let redsync = crate::support::over([route.proxy.url()]);
 
     assert_callers_wait_one_answer_at_most(&redsync).await;
 }
@@ -330,7 +326,7 @@ async fn a_thousand_callers_share_the_first_connection() {
     let route = Route::open().await;
     let before = route.proxy.connections();
 
-    a_thousand_callers(&support::over([route.proxy.url()])).await;
+    a_thousand_callers(&crate::support::over([route.proxy.url()])).await;
 
     assert_one_or_few(route.proxy.connections() - before);
 }

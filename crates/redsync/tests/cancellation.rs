@@ -1,10 +1,6 @@
 //! Futures dropped at any point, guards dropped anywhere, and runtimes that end. The library releases every
 //! key.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::fmt;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
@@ -14,11 +10,11 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
+use crate::support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
 use redsync::node::{Acquired, Answer, Claim, MemoryNode, Node, NodeFault, Released, Succession};
 use redsync::{Guard, LockName, Redsync, Token, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 

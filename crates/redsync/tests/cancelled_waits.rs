@@ -1,10 +1,6 @@
 //! Thousands of waits are cancelled at random moments while other clients contend. The lock never gets stuck,
 //! and no key is left.
 
-#[path = "support/seed.rs"]
-mod seed;
-mod support;
-
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,13 +8,13 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, connect, keys_on};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, Guard, Redsync};
 use redsync_testkit::servers;
-use seed::seed;
-use support::{DEADLINE, connect, keys_on};
 use tokio::time::timeout;
 
 const CANCELLED: usize = 10_000;
@@ -109,7 +105,7 @@ async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng)
             Some(locked) => shared.hold(locked.unwrap(), &mut random).await,
             None => {
                 let cancelled = shared.cancelled.fetch_add(1, Ordering::Relaxed) + 1;
-                if cancelled >= CANCELLED {
+                if cancelled >= redsync_testkit::repetitions(1_000, CANCELLED) {
                     shared.is_over.store(true, Ordering::Relaxed);
                 }
             }

@@ -1,12 +1,10 @@
 //! Certificates and keys in files as people save them.
 
-mod support;
-
 use std::fs;
 
+use crate::support::assert_contains;
 use redsync::{Error, Redsync};
 use redsync_testkit::RedisServer;
-use support::assert_contains;
 
 /// Another authority, which signed nothing here.
 const OTHER: &str = include_str!("certificates/twin.pem");

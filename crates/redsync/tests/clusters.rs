@@ -1,17 +1,15 @@
 //! Locks on a Redis Cluster: slots move, and primaries fail.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::DEADLINE;
 use redsync::inspect::Search;
 use redsync::node::{Node, OwnerLabel, drawn_reader_token};
 use redsync::redis::RedisNode;
 use redsync::{Error, Redsync};
 use redsync_testkit::{Cluster, RedisServer, Reply, wait_until};
-use support::DEADLINE;
 use tokio::time::timeout;
 
 const EXPIRY: Duration = Duration::from_secs(8);

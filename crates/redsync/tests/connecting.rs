@@ -1,16 +1,14 @@
 //! URLs and connections: every kind of address works, each server counts once, and no message contains a
 //! secret.
 
-mod support;
-
 use std::error::Error as _;
 use std::fmt::Debug;
 use std::fs;
 use std::time::Duration;
 
+use crate::support::{assert_contains, connect_to, timed, with_causes};
 use redsync::{Error, NodeError, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer};
-use support::{assert_contains, connect_to, timed, with_causes};
 
 /// Takes, extends and releases a lock through `url`. Returns its token.
 async fn lock_through(url: &str) -> Result<String, Error> {

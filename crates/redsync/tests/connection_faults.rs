@@ -1,12 +1,10 @@
 //! Idle connections that a server closes, error messages with secrets, and other edge cases of connecting.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, connect, timed, with_causes};
 use redsync::{Error, ErrorKind, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers};
-use support::{DEADLINE, assert_contains, connect, timed, with_causes};
 
 const EXPIRY: Duration = Duration::from_secs(30);
 

@@ -1,29 +1,19 @@
 //! Holders and waiters that die, stop or give up, and how long they delay the next waiter.
 
-mod support;
-#[path = "support/workers.rs"]
-mod workers;
-
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use crate::support::workers::{Entry, Fleet, What, assert_exclusive, when};
+use crate::support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Mutex, Redsync};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
 use tokio::time::timeout;
-use workers::{Entry, Fleet, What, assert_exclusive, when};
 
 const EXPIRY: Duration = Duration::from_secs(2);
 /// How much later than one expiry the next waiter may get the lock.
 const MARGIN: Duration = Duration::from_millis(250);
-
-#[test]
-#[ignore = "the other processes of the tests here, which start it"]
-fn worker() {
-    workers::run_if_worker();
-}
 
 fn wait_for_queue(servers: &[RedisServer], name: &str, waiters: usize) {
     wait_until("every waiter is in the queue", DEADLINE, || {

@@ -44,6 +44,22 @@ fn every_rust_block_of_a_page_is_compiled() {
     }
 }
 
+#[test]
+fn every_file_of_tests_is_in_a_program() {
+    for package in ["crates/redsync", "crates/redsync-cli"].map(|package| Path::new(ROOT).join(package)) {
+        let (main, manifest) = (read(package.join("tests/main.rs")), read(package.join("Cargo.toml")));
+        for file in fs::read_dir(package.join("tests")).unwrap() {
+            let file = file.unwrap().file_name().into_string().unwrap();
+            let Some(name) = file.strip_suffix(".rs").filter(|name| *name != "main") else { continue };
+            assert!(
+                main.contains(&format!("mod {name};"))
+                    || manifest.contains(&format!("[[test]]\nname = \"{name}\"")),
+                "add {name} to tests/main.rs"
+            );
+        }
+    }
+}
+
 /// Returns the texts in backticks, without those that contain a line break.
 fn quoted(page: &str) -> impl Iterator<Item = &str> {
     page.lines().flat_map(|line| line.split('`').skip(1).step_by(2))
@@ -56,7 +72,7 @@ fn is_test_name(text: &str) -> bool {
     text.chars().all(is_identifier) && text.matches('_').count() >= 3
 }
 
-fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("the directory exists") {
         let path = entry.expect("the directory can be read").path();

@@ -1,17 +1,15 @@
 //! Futures dropped at random await points, under load. Another client can always take the lock afterwards.
 
-mod support;
-
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, both_ways, connect, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::{Error, Guard, Redsync, Wait};
 use redsync_testkit::servers;
-use support::{DEADLINE, both_ways, connect, wait_until_empty};
 use tokio::task::{JoinSet, yield_now};
 
 const EXPIRY: Duration = Duration::from_secs(2);
@@ -55,7 +53,7 @@ async fn one_round(
     dropped: &mut Dropped,
 ) -> Result<(), Error> {
     let polls = chance.random_range(0..8);
-    let mutex = redsync.mutex(name).expiry(EXPIRY);
+    let mutex = redsync.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
     match chance.random_range(0..4) {
         0 => match dropped_after(polls, chance, mutex.lock()).await {
             None => dropped.locks += 1,
@@ -109,11 +107,11 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
             let mut chance = StdRng::seed_from_u64(seed.wrapping_add(task));
             let mut dropped = Dropped::default();
             let mut longest = Duration::ZERO;
-            for round in 0..ROUNDS {
+            for round in 0..redsync_testkit::repetitions(25, ROUNDS) {
                 let name = format!("dropped:{task}:{}", round % 10);
                 one_round(&redsync, &name, &mut chance, &mut dropped).await.unwrap();
                 let begun = Instant::now();
-                let rival = rivals.mutex(&name).expiry(EXPIRY);
+                let rival = rivals.mutex(&name).expiry(EXPIRY).timeout_factor(0.5);
                 let [in_queue, polling] =
                     both_ways(&rival, Wait::up_to(EXPIRY + TOLERANCE), Duration::from_millis(2));
                 let rival = if chance.random() { in_queue } else { polling };

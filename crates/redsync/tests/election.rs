@@ -2,20 +2,17 @@
 
 #[path = "../examples/leader.rs"]
 mod example;
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::support::stores::Stores;
+use crate::support::{DEADLINE, connect, connect_to};
 use redsync::inspect::{LeaderState, Observer};
 use redsync::{Election, ErrorKind, Fence, Leadership, Wait};
 use redsync_testkit::{RedisServer, servers};
-use stores::Stores;
-use support::{DEADLINE, connect, connect_to};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -1,16 +1,16 @@
 //! Nodes that are killed, hung or restarted. A minority of them delays no lock. If a majority fails, the
 //! error names each node and its cause.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::{
+    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, wait_until_empty,
+};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Operation, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, wait_until_empty};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};

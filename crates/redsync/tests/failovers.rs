@@ -1,13 +1,11 @@
 //! A failover behind a stable address. Existing connections stay on the demoted server; new connections reach
 //! the new primary.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, over};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{Pair, wait_until};
-use support::{DEADLINE, over};
 
 /// The expiry of all locks here. Guards renew themselves several times during a test.
 const EXPIRY: Duration = Duration::from_secs(3);

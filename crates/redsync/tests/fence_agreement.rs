@@ -1,8 +1,5 @@
 //! Agreement on a fence while some nodes answer slowly or not at all.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -15,7 +12,7 @@ use redsync::node::{
 };
 use redsync::{Fence, LockName, Redsync, Token, Wait};
 
-use self::delegate::delegate;
+use crate::support::delegate::delegate;
 
 /// A memory node with configurable faults.
 #[derive(Debug)]

@@ -1,8 +1,6 @@
 //! Fences are unique and follow the order of acquisition, whatever happens to nodes and clocks. Some tests
 //! count round trips.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +12,7 @@ use redsync::{Fence, Guard, Lease, Redsync};
 use redsync_testkit::{RedisServer, servers};
 use tokio::time::{sleep, timeout};
 
-use self::support::{DEADLINE, connect, over};
+use crate::support::{DEADLINE, connect, over};
 
 const COUNTER: &str = "{name}:redsync:fence";
 

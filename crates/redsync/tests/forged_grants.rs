@@ -1,13 +1,11 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{DEADLINE, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
 use redsync_testkit::{RedisServer, wait_until};
-use support::{DEADLINE, over};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 

@@ -1,15 +1,13 @@
 //! The life of a guard on real servers: taken, extended, lost, released, dropped.
 
-mod support;
-
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty};
 use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -3,8 +3,6 @@
 //!
 //! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes. Default: 1 s on three nodes.
 
-mod support;
-
 use std::env;
 use std::error::Error;
 use std::fs::{self, File};
@@ -14,9 +12,9 @@ use std::process::{self, Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::over;
 use redsync::{Fence, LockOptions, Redsync};
 use redsync_testkit::RedisServer;
-use support::over;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -49,8 +47,9 @@ fn history(kind: &str, nodes: usize, time: Duration) -> usize {
         (0..nodes).map(|_| RedisServer::builder().persistent().config("appendfsync", "no").start()).collect();
     let urls = servers.iter().map(RedisServer::url).collect::<Vec<_>>().join(" ");
     let directory = TempDir::new().unwrap();
-    let mut workers: Vec<Worker> =
-        (0..PROCESSES).map(|_| Worker::start(kind, directory.path(), &urls)).collect();
+    let mut workers: Vec<Worker> = (0..redsync_testkit::repetitions(8, PROCESSES))
+        .map(|_| Worker::start(kind, directory.path(), &urls))
+        .collect();
     let began = Instant::now();
     for number in 0.. {
         thread::sleep(Duration::from_millis(900));
@@ -82,7 +81,7 @@ struct Worker(Child);
 impl Worker {
     fn start(kind: &str, directory: &Path, urls: &str) -> Self {
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "worker", "--ignored", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "histories::worker", "--ignored", "--nocapture", "--test-threads=1"])
             .envs([("KIND", kind), ("URLS", urls)])
             .current_dir(directory)
             .stdout(Stdio::null())

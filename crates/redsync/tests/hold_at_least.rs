@@ -1,15 +1,11 @@
 //! `hold_at_least`: a lock that stays closed after its release.
 
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::stores::Stores;
+use crate::support::{DEADLINE, connect, keys_on, over, timed};
 use redsync::{ErrorKind, Mutex, NodeError, Redsync};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use stores::Stores;
-use support::{DEADLINE, connect, keys_on, over, timed};
 
 const HOLD: Duration = Duration::from_millis(1500);
 

@@ -1,13 +1,11 @@
 //! `inspect` reports a lock as free, held, contended or unknown, and does not change it.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{connect, connect_to};
 use redsync::NodeError;
 use redsync::inspect::{LockState, TimeLeft};
 use redsync_testkit::{RedisServer, servers};
-use support::{connect, connect_to};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspect_reports_a_free_lock() {
@@ -119,7 +117,7 @@ async fn inspect_waits_for_a_hung_node_for_2500_ms_at_most() {
     let redsync = connect(&servers).await;
     servers[0].pause();
 
-    let (took, inspected) = support::timed(redsync.inspect("name")).await;
+    let (took, inspected) = crate::support::timed(redsync.inspect("name")).await;
 
     let inspection = inspected.unwrap();
     assert_eq!(inspection.state(), LockState::Free);

@@ -1,21 +1,17 @@
 //! Several runtimes share the renewal of guards. A runtime that stalls, starts late or ends does not harm the
 //! guards of the others.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
+use crate::support::{DEADLINE, connect};
 use redsync::Redsync;
 use redsync::node::{Answer, Claim, Extended, IfFree, MemoryNode, Node};
 use redsync_testkit::{servers, wait_until};
-use support::{DEADLINE, connect};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 

@@ -1,21 +1,15 @@
 //! Delayed messages and lost answers. They do not end a held lock, do not let two clients hold it, and do not
 //! delay waiters.
 
-#[path = "support/delayed_node.rs"]
-mod delayed_node;
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use delayed_node::{DelayedNode, Delivery, direct, over_nodes, settle, until};
+use crate::support::delayed_node::{DelayedNode, Delivery, direct, over_nodes, settle, until};
+use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, over, timed, with_causes};
 use redsync::node::{ClientId, MemoryNode, Node, SqliteNode, Succession};
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, Redsync};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, cluster, connect, connect_to, over, timed, with_causes};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;

@@ -1,13 +1,11 @@
 //! A held lock as a value: written, read and adopted by another process or another library.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over};
 use redsync::inspect::LockState;
 use redsync::{ErrorKind, Lease};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over};
 use tokio::time::timeout;
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -1,22 +1,18 @@
 //! Lists of held locks, which a majority decides, and `force_unlock`.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
 use redsync::inspect::{Holder, LockState, Search, TimeLeft};
 use redsync::node::{Acquired, Answer, Claim, Extended, IfFree, Listed, MemoryNode, Node, NodeFault, Page};
 use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
 use redsync_testkit::{RedisServer, servers};
 use tokio::time::timeout;
 
-use self::support::{DEADLINE, connect, over};
+use crate::support::{DEADLINE, connect, over};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn list_returns_held_locks_ordered_by_name() {

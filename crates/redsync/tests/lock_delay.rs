@@ -1,15 +1,11 @@
 //! `lock_delay`: a lock that stays closed after its holder has lost it.
 
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::stores::Stores;
+use crate::support::{connect, over};
 use redsync::{Error, Lease, Mutex, Redsync};
 use redsync_testkit::servers;
-use stores::Stores;
-use support::{connect, over};
 
 const EXPIRY: Duration = Duration::from_millis(600);
 const DELAY: Duration = Duration::from_millis(1200);
@@ -100,6 +96,9 @@ async fn the_longest_expiry_includes_the_delay() {
 
     let error = mutex.lock_delay(Duration::from_secs(3)).lock().await.unwrap_err();
 
-    support::assert_contains(&error.to_string(), &["11s with lock_delay is longer than max_expiry, 10s"]);
+    crate::support::assert_contains(
+        &error.to_string(),
+        &["11s with lock_delay is longer than max_expiry, 10s"],
+    );
     drop(over(["memory:".to_owned()]));
 }

@@ -1,15 +1,13 @@
 //! Options, tries, delays and wait limits of `lock` and `try_lock`.
 
-mod support;
-
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, both_ways, connect, connect_to, timed, wait_until_empty};
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, both_ways, connect, connect_to, timed, wait_until_empty};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

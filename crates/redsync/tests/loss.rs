@@ -1,7 +1,5 @@
 //! The loss of a lock is reported once and on time, whatever the servers do.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::future::{pending, poll_fn, ready};
 use std::pin::Pin;
@@ -10,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, timed, wait_until_empty};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Lost, NodeError};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, connect, connect_to, median, timed, wait_until_empty};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);

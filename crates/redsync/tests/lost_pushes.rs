@@ -1,16 +1,14 @@
 //! A node pushes a grant once. These tests lose the push with its connection, with its server or in the
 //! network.
 
-mod support;
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 

@@ -1,13 +1,11 @@
 //! Servers with wrong answers. The client pauses between requests to them, and honest nodes decide.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::over;
 use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers};
-use support::over;
 
 /// How long the client waits for a lock on each lying server.
 const TIME: Duration = Duration::from_secs(2);

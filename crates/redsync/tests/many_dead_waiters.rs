@@ -1,11 +1,10 @@
 //! Thousands of dead waiters. Each script call stays short, live waiters keep their order, and the lock is
 //! handed over.
 
-mod support;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, over};
 use redsync::inspect::Holder;
 use redsync::node::{
     Acquired, Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Released, Round, SqliteNode,
@@ -14,7 +13,6 @@ use redsync::node::{
 use redsync::redis::RedisNode;
 use redsync::{LockName, Redsync, Token};
 use redsync_testkit::{RedisServer, wait_until};
-use support::{DEADLINE, over};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -85,7 +83,7 @@ async fn a_release_skips_thousands_of_dead_waiters_in_short_calls() {
         assert_eq!(server.waiting("name"), 1, "the dead waiters are gone");
         guard.unlock().await.unwrap();
         timeout(DEADLINE, last).await.expect("the waiter gets the lock").unwrap().unlock().await.unwrap();
-        support::wait_until_empty(std::slice::from_ref(&server), DEADLINE);
+        crate::support::wait_until_empty(std::slice::from_ref(&server), DEADLINE);
     }
 }
 

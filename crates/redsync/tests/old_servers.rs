@@ -1,10 +1,8 @@
 //! Servers and proxies that lack commands.
 
-mod support;
-
+use crate::support::{DEADLINE, over};
 use redsync::{Error, Redsync, Remedy};
 use redsync_testkit::{Proxy, RedisServer, wait_until};
-use support::{DEADLINE, over};
 
 /// A proxy that answers these commands as unknown.
 fn without(server: &RedisServer, commands: &[&str]) -> Proxy {

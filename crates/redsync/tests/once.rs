@@ -1,18 +1,14 @@
 //! `Redsync::once`: a job that runs once in each period.
 
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
+use crate::support::stores::Stores;
+use crate::support::{DEADLINE, assert_contains, connect};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::{Error, ErrorKind, LockOptions, NodeError, Redsync};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use stores::Stores;
-use support::{DEADLINE, assert_contains, connect};
 
 /// No test lasts until its end, unless it begins right before it.
 const LONG: Duration = Duration::from_secs(1_000 * 24 * 3_600);

@@ -1,16 +1,14 @@
 //! A held lock survives short outages: all servers are unreachable for a while, or restart one after another.
 //! No other client gets the lock.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, over};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);

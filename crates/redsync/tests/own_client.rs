@@ -1,11 +1,8 @@
 //! `RedisNode` works with the user's own Redis client.
 
-#[path = "../examples/own_client.rs"]
-mod own_client;
-
 use std::time::Duration;
 
-use own_client::PlainClient;
+use crate::support::own_client::PlainClient;
 use redsync::redis::RedisNode;
 use redsync::{ErrorKind, Redsync};
 use redsync_testkit::RedisServer;

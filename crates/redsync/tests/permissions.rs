@@ -1,14 +1,13 @@
 //! The permissions that docs/operating.md gives to a user are sufficient, and each is necessary.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use redsync::Redsync;
 use redsync_testkit::RedisServer;
 use tokio::time::timeout;
 
-use self::support::{DEADLINE, assert_contains, cluster, over};
+use crate::documentation::files;
+use crate::support::{DEADLINE, assert_contains, cluster, over};
 
 const OPERATING: &str = include_str!("../../../docs/operating.md");
 
@@ -73,10 +72,15 @@ fn scripts_and_requests_use_only_commands_of_the_first_release() {
     let released = [RELEASED, RELEASED_FOR_SOME].into_iter().flat_map(str::split_whitespace);
     allowed.extend(released.map(|command| command.split('|').next().unwrap_or(command)));
     let mut found = 0;
-    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/redis")).unwrap() {
-        let path = file.unwrap().path();
-        // The folder `wire` knows no command.
-        let Ok(text) = std::fs::read_to_string(&path) else { continue };
+    let folder = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/redis"));
+    // `native_release` shows that a release works without these.
+    allowed.extend(["delifeq", "delex"]);
+    // The folder `wire` knows no command.
+    let is_of_wire = |path: &std::path::PathBuf| path.starts_with(folder.join("wire"));
+    for path in
+        [files(folder, "rs"), files(folder, "lua")].concat().into_iter().filter(|path| !is_of_wire(path))
+    {
+        let text = std::fs::read_to_string(&path).unwrap();
         // A script may try any command by `pcall`, and go on without it.
         for before in ["redis.call('", "Command::new(\""] {
             for call in text.split(before).skip(1) {

@@ -1,12 +1,6 @@
 //! Waiters get the lock in order of arrival, across tasks, processes and nodes, even if their wall clocks are
 //! wrong.
 
-#[path = "support/seed.rs"]
-mod seed;
-mod support;
-#[path = "support/workers.rs"]
-mod workers;
-
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,25 +9,19 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
+use crate::support::seed::seed;
+use crate::support::workers::{Entry, Fleet, What, assert_exclusive, list_of, of, when};
+use crate::support::{DEADLINE, connect, connect_to, median, over, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
 use redsync::clock::{Clock, Sleep, SystemClock};
 use redsync::node::{MemoryNode, Node};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use seed::seed;
-use support::{DEADLINE, connect, connect_to, median, over, wait_until_empty};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use workers::{Entry, Fleet, What, assert_exclusive, list_of, of, when};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const HOUR_MICROS: i64 = 3_600_000_000;
-
-#[test]
-#[ignore = "the other processes of the tests here, which start it"]
-fn worker() {
-    workers::run_if_worker();
-}
 
 /// 20 runs with 64 waiters from 16 processes. They arrive 5 ms apart.
 #[tokio::test(flavor = "multi_thread")]

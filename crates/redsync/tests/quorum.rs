@@ -3,20 +3,16 @@
 //! Each test runs with every set of blocked nodes, for one to five nodes. A node is blocked if another
 //! holder's key has the lock's name.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
+use crate::support::{DEADLINE, connect, keys_on, timed};
 use redsync::node::{Acquired, Answer, Claim, Node};
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, connect, keys_on, timed};
 use tokio::sync::Barrier;
 
 const OTHER_HOLDER: &str = "another-holder";

@@ -1,20 +1,16 @@
 //! Readers hold a lock together, and a writer holds it alone.
 
-#[path = "support/seed.rs"]
-mod seed;
-mod support;
-
 use std::env;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, wait_until_empty};
 use rand::RngExt;
 use redsync::node::{MemoryNode, SqliteNode};
 use redsync::{Error, Fence, Guard, Redsync};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use seed::seed;
-use support::{DEADLINE, assert_contains, cluster, connect, connect_to, wait_until_empty};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

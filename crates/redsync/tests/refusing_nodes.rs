@@ -1,7 +1,5 @@
 //! Servers that refuse requests. The errors name the cause and the remedy, and no data changes.
 
-mod support;
-
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,7 +8,7 @@ use redsync::{Error, ErrorKind, Fence, Guard, Lease, NodeError, Redsync, Remedy,
 use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::time::timeout;
 
-use self::support::{DEADLINE, assert_contains, connect, connect_to, with_causes};
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, with_causes};
 
 /// Returns the error text of the only node.
 #[track_caller]

@@ -1,12 +1,8 @@
 //! A client asks the holder of a lock to release it, and a holder tells others about its work.
 
-#[path = "support/stores.rs"]
-mod stores;
-mod support;
-
+use crate::support::DEADLINE;
+use crate::support::stores::Stores;
 use redsync::Redsync;
-use stores::Stores;
-use support::DEADLINE;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]

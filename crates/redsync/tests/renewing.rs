@@ -1,9 +1,5 @@
 //! Renewal on a driven clock: exact to the nanosecond, and days pass in milliseconds.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-mod support;
-
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
+use crate::support::{DEADLINE, assert_contains, both_ways};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::node::{Answer, Claim, Extended, IfFree, MemoryNode, Node, NodeFault};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
-use support::{DEADLINE, assert_contains, both_ways};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::timeout;
 

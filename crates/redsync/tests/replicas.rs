@@ -1,13 +1,11 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 
-mod support;
-
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::DEADLINE;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Proxy, RedisServer, wait_until};
-use support::DEADLINE;
 
 /// A primary with a replica, and a client that wants the replica to confirm its leases. `?failover=0s` and the short `max_expiry`
 /// make the first lock wait for only a second.

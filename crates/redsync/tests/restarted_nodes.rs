@@ -1,24 +1,18 @@
 //! Restarted servers and promoted replicas may have lost leases. Their votes do not count until no holder can
 //! trust a lost lease.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-#[path = "../examples/own_client.rs"]
-mod own_client;
-mod support;
-
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use delegate::delegate;
-use own_client::PlainClient;
+use crate::support::delegate::delegate;
+use crate::support::own_client::PlainClient;
+use crate::support::{DEADLINE, assert_contains, both_ways, keys_on, over, timed, wait_until_empty};
 use redsync::clock::{Clock, DrivenClock, Instant, SystemClock};
 use redsync::node::{Acquired, Answer, Claim, ClientId, Entered, MemoryNode, Node, Place, Uptime};
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, both_ways, keys_on, over, timed, wait_until_empty};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,7 +1,5 @@
 //! Runtimes that end before their guards, processes that end with guards alive, and guards without async.
 
-mod support;
-
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -9,10 +7,10 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Guard, blocking};
 use redsync_testkit::{RedisServer, servers, wait_until};
-use support::{DEADLINE, connect, connect_to};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -288,7 +286,9 @@ fn assert_ends(way: &str, test: &str) {
     }
     let server = RedisServer::start();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture"]).env(ENDING, format!("{} {way}", server.url()));
+    command
+        .args(["--exact", &format!("runtime_shutdown::{test}"), "--nocapture"])
+        .env(ENDING, format!("{} {way}", server.url()));
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut written = BufReader::new(process.0.stdout.take().unwrap()).lines();
     assert!(written.any(|line| line.unwrap() == "@ending"), "the child process reaches its end");

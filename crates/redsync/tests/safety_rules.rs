@@ -2,15 +2,12 @@
 //!
 //! Each test fails if its rule is broken; `docs/safety.md` lists them.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::inspect::Holder;
 use redsync::node::{
@@ -176,7 +173,7 @@ fn the_clock_counts_suspended_time() {
     let run = std::process::Command::new("unshare")
         .args(["--user", "--map-root-user", "--time", "--boottime", &DAY.to_string()])
         .arg(test)
-        .args(["--exact", "the_clock_counts_suspended_time"])
+        .args(["--exact", "safety_rules::the_clock_counts_suspended_time"])
         .env(INSIDE, now.to_string())
         .output();
     let output = run.expect("unshare(1) runs; install it with: apt-get install util-linux");

@@ -1,17 +1,15 @@
 //! A semaphore: never more than its number of callers at a time, in the order of arrival, and no slot lies idle.
 
-mod support;
-
 use std::collections::HashSet;
 use std::env;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, keys_on, over, timed};
 use rand::RngExt;
 use redsync::{ErrorKind, LostSignals, Permit, Redsync, Semaphore, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, assert_contains, cluster, connect, connect_to, keys_on, over, timed};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -1,17 +1,13 @@
 //! Requests on breaking connections: a server receives each at most once, and the client releases leases of
 //! cancelled calls.
 
-#[path = "support/route.rs"]
-mod route;
-mod support;
-
 use std::slice;
 use std::time::Duration;
 
+use crate::support::route::Route;
+use crate::support::{DEADLINE, connect_to, wait_until_empty};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{RedisServer, wait_until};
-use route::Route;
-use support::{DEADLINE, connect_to, wait_until_empty};
 use tokio::time::timeout;
 
 /// How long the background may take to release an abandoned lease. Far less than the expiry.

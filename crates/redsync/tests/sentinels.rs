@@ -2,15 +2,13 @@
 //!
 //! `REDSYNC_FAILOVERS=20` repeats the failovers under load that often.
 
-mod support;
-
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::support::DEADLINE;
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{RedisServer, Reply, Sentinels, wait_until};
-use support::DEADLINE;
 
 /// The longest expiry of all clients here. The primary refuses writes once it has been without replicas for a second.
 ///

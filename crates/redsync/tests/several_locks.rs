@@ -1,11 +1,5 @@
 //! Several locks at once: all or none, without deadlocks.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-#[path = "support/seed.rs"]
-mod seed;
-mod support;
-
 use std::env;
 use std::fmt;
 use std::process::{Child, Command, Stdio};
@@ -13,7 +7,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -24,8 +20,6 @@ use redsync::node::{
 };
 use redsync::{ErrorKind, Guards, LockAll, LockName, LockOptions, Redsync, Token, Wait};
 use redsync_testkit::{Client, RedisServer, servers, wait_until};
-use seed::seed;
-use support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over, wait_until_empty};
 use tokio::task::yield_now;
 
 /// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and the nodes' URLs.
@@ -96,7 +90,7 @@ struct Worker(Child);
 impl Worker {
     fn start(order: &str) -> Self {
         let mut worker = Command::new(env::current_exe().unwrap());
-        worker.args(["--exact", "worker", "--ignored", "--test-threads=1"]).env(WORKER, order);
+        worker.args(["--exact", "several_locks::worker", "--ignored", "--test-threads=1"]).env(WORKER, order);
         Self(worker.stdout(Stdio::null()).spawn().unwrap())
     }
 

@@ -1,14 +1,12 @@
 //! On a driven clock, every bound is exact, and hours pass in microseconds.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{DEADLINE, both_ways};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::inspect::{LockState, TimeLeft};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync, Wait};
-use support::{DEADLINE, both_ways};
 use tokio::task::{JoinHandle, yield_now};
 
 const NANOSECOND: Duration = Duration::from_nanos(1);

@@ -1,9 +1,6 @@
 //! The whole library on memory nodes, a network with random delays and a driven clock. Each of thousands of
 //! schedules follows from its seed. A failure prints its seed; `REDSYNC_SEED=n` repeats that schedule.
 
-#[path = "simulated/network.rs"]
-mod network;
-
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,9 +10,10 @@ use rand::{RngExt, SeedableRng};
 use redsync::clock::{Clock, DrivenClock, Instant, Sleep};
 use redsync::node::{Claim, Expiry, IfFree, MemoryNode, Node, Proposal, Succession};
 use redsync::{Fence, Guard, LockName, Redsync, Token};
+use redsync_testkit::repetitions;
 use tokio::task::{JoinHandle, yield_now};
 
-use self::network::Route;
+use crate::support::network::Route;
 
 /// What goes wrong in a schedule besides delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -328,7 +326,7 @@ async fn run(schedule: Schedule) -> Arc<World> {
 fn simulate(trouble: Trouble, count: u64, check: impl Fn(&World)) {
     let seeds = match std::env::var("REDSYNC_SEED") {
         Ok(seed) => vec![seed.parse().expect("REDSYNC_SEED is a number")],
-        Err(_) => (0..count).collect::<Vec<u64>>(),
+        Err(_) => (0..repetitions(count / 25, count)).collect::<Vec<u64>>(),
     };
     for seed in seeds {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

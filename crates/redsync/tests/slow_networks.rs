@@ -1,21 +1,17 @@
 //! Contention over networks that are slow, differ between nodes and change all the time.
 
-#[path = "support/seed.rs"]
-mod seed;
-mod support;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, over, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync_testkit::{Proxy, servers};
-use seed::seed;
-use support::{DEADLINE, over, wait_until_empty};
 use tokio::time::timeout;
 
 /// The longest delay that a proxy adds to a round trip.
@@ -78,7 +74,8 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
 
 #[tokio::test(flavor = "multi_thread")]
 async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_stalls() {
-    let seconds = std::env::var("REDSYNC_TEST_SECONDS").map_or(8.0, |seconds| seconds.parse().unwrap());
+    let seconds = std::env::var("REDSYNC_TEST_SECONDS")
+        .map_or(redsync_testkit::repetitions(4.0, 8.0), |seconds| seconds.parse().unwrap());
     let (seed, mut random) = seed();
     println!("seed {seed}");
     let servers = servers(3);

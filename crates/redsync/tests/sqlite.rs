@@ -1,17 +1,15 @@
 //! The SQLite store: several processes on one file, processes killed at any moment, and unusable files.
 
-mod support;
-
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, assert_contains, median, timed};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
 use redsync_testkit::wait_until;
 use rusqlite::Connection;
-use support::{DEADLINE, assert_contains, median, timed};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -200,7 +198,7 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
         let (ours, theirs) = (connect(&path).await, connect(&path).await);
         let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
         let mut killed = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "a_release_skips_a_waiter_whose_process_was_killed"])
+            .args(["--exact", "sqlite::a_release_skips_a_waiter_whose_process_was_killed"])
             .env(WAITER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -408,7 +406,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     let path = directory.path().join("locks.db");
     let start = || {
         Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "a_process_killed_at_any_moment_leaves_a_usable_store"])
+            .args(["--exact", "sqlite::a_process_killed_at_any_moment_leaves_a_usable_store"])
             .env(WORKER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -453,7 +451,7 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let output = Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\""])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "the_error_names_a_full_disk_and_the_store_grants_nothing", "--nocapture"])
+        .args(["--exact", "sqlite::the_error_names_a_full_disk_and_the_store_grants_nothing", "--nocapture"])
         .env(NO_DISK, &path)
         .output()
         .expect("sh runs");

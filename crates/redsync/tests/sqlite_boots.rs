@@ -2,18 +2,16 @@
 //!
 //! A child process with another file over `boot_id` stands for such a container (LXC, systemd-nspawn).
 
-mod support;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::assert_contains;
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::node::SqliteNode;
 use redsync_testkit::wait_until;
 use rusqlite::Connection;
-use support::assert_contains;
 use tempfile::TempDir;
 
 /// A store, and the files that containers see as their boot ids.
@@ -48,7 +46,7 @@ impl Machine {
             .arg("mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"")
             .arg(boot_id)
             .arg(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "in_a_container", "--nocapture"])
+            .args(["--ignored", "--exact", "sqlite_boots::in_a_container", "--nocapture"])
             .envs([("REDSYNC_TEST_STORE", self.path().as_os_str()), ("REDSYNC_TEST_NAME", name.as_ref())])
             .output()
             .expect("unshare(1) runs; install it with: apt-get install util-linux");
@@ -199,7 +197,7 @@ fn a_process_with_a_shifted_clock_is_refused_and_deletes_nothing() {
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "in_a_container", "--nocapture"])
+        .args(["--ignored", "--exact", "sqlite_boots::in_a_container", "--nocapture"])
         .envs([("REDSYNC_TEST_STORE", machine.path().as_os_str()), ("REDSYNC_TEST_NAME", "job".as_ref())])
         .output()
         .expect("unshare(1) runs; install it with: apt-get install util-linux");

@@ -1,8 +1,6 @@
 //! The files of the SQLite store: permissions, refused files and a full disk.
 #![cfg(unix)]
 
-mod support;
-
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -10,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::assert_contains;
 use redsync::node::{Acquired, Claim, Expiry, Extended, IfFree, Node, Sharing, SqliteNode};
 use redsync::{LockName, Redsync};
 use rusqlite::Connection;
-use support::assert_contains;
 use tempfile::TempDir;
 
 fn directory() -> TempDir {
@@ -226,7 +224,7 @@ fn renewals_succeed_on_a_full_disk() {
         .args(["--mount", "sh", "-c"])
         .arg("mount -t tmpfs -o size=3m disk \"$DISK\" || exit 99; DISK= exec \"$0\" \"$@\"")
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "renewals_succeed_on_a_full_disk", "--nocapture"])
+        .args(["--exact", "sqlite_files::renewals_succeed_on_a_full_disk", "--nocapture"])
         .env("DISK", disk.path())
         .env(SMALL_DISK, disk.path())
         .output();

@@ -1,13 +1,11 @@
 //! Versions of many ages use one file: the format stays, and later versions only add to it.
 
-mod support;
-
 use std::path::{Path, PathBuf};
 
+use crate::support::assert_contains;
 use redsync::node::SqliteNode;
 use redsync::{Error, Redsync};
 use rusqlite::Connection;
-use support::assert_contains;
 use tempfile::TempDir;
 
 /// A file that this version has made, with a lease on `held`.

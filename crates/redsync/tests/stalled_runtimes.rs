@@ -1,8 +1,6 @@
 //! Stalled runtimes, busy workers, and futures polled outside any runtime. Guards are still renewed and
 //! released, and losses are reported.
 
-mod support;
-
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
@@ -10,11 +8,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, connect_to, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{Error, Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, wait_until};
-use support::{DEADLINE, connect_to, over};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 

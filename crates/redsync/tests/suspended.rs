@@ -4,8 +4,6 @@
 //! The holder is this test binary in a child process. Each line that it prints has the time just before it
 //! checked its guard. So a valid line after the guard's end is an error, wherever the stop fell.
 
-mod support;
-
 use std::io::{BufRead, BufReader, Write};
 use std::pin::{Pin, pin};
 use std::process::{Child, Command, Stdio};
@@ -14,9 +12,9 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
+use crate::support::{DEADLINE, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{RedisServer, wait_until};
-use support::{DEADLINE, over};
 use tokio::time::MissedTickBehavior;
 
 const ROUNDS: usize = 5;
@@ -86,7 +84,7 @@ impl Holder {
 fn run_round(server: &RedisServer, round: usize) -> Round {
     let name = format!("round {round}");
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "run_does_no_work_after_the_end", "--nocapture"]);
+    command.args(["--exact", "suspended::run_does_no_work_after_the_end", "--nocapture"]);
     command.env(HOLDER, format!("{} {name}", server.url())).stdout(Stdio::piped());
     let mut holder = Holder(command.spawn().unwrap());
     let written = BufReader::new(holder.0.stdout.take().unwrap());

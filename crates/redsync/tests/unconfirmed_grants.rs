@@ -1,13 +1,10 @@
 //! Pushed grants of restarted nodes. They do not count until the node's uptime exceeds the expiry plus drift.
 
-#[path = "support/delegate.rs"]
-mod delegate;
-
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use delegate::delegate;
+use crate::support::delegate::delegate;
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::node::{Answer, MemoryNode, Node, Uptime};
 use redsync::{Guard, LockName, Redsync};

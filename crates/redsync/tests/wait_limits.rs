@@ -1,13 +1,11 @@
 //! Wait limits that end while healthy nodes still work on a request. The error does not blame these nodes.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{DEADLINE, connect, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{ErrorKind, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use support::{DEADLINE, connect, over};
 
 /// The round trip time to each node.
 const ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -68,7 +66,9 @@ async fn a_wait_shorter_than_a_round_trip_blames_no_healthy_node() {
     // The client has seen these nodes answer.
     far.mutex("name").fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
     proxies.iter().for_each(|proxy| proxy.delay(2 * ROUND_TRIP));
-    for mutex in support::both_ways(&far.mutex("name"), Wait::up_to(ROUND_TRIP), Duration::from_millis(1)) {
+    for mutex in
+        crate::support::both_ways(&far.mutex("name"), Wait::up_to(ROUND_TRIP), Duration::from_millis(1))
+    {
         for error in [mutex.lock().await.unwrap_err(), mutex.clone().fenced().lock().await.unwrap_err()] {
             assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
             assert!(error.nodes().is_empty(), "{error}");

@@ -1,8 +1,6 @@
 //! Nodes that are not usable Redis servers: other services, Sentinels, cluster members, and TLS on the wrong
 //! port. The error names the kind of server and the remedy at once. Text from the server is escaped.
 
-mod support;
-
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::{Child, Command};
@@ -14,7 +12,7 @@ use redsync::{Error, ErrorKind, Redsync, Remedy, Wait};
 use redsync_testkit::{RedisServer, wait_until};
 use tokio::time::timeout;
 
-use self::support::{DEADLINE, assert_contains, over, with_causes};
+use crate::support::{DEADLINE, assert_contains, over, with_causes};
 
 /// A server that sends fixed text to each client, before or after it reads a request, and then closes or
 /// hangs.

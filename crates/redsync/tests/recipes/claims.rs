@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use redsync::Fence;
 
-use crate::seed::seed;
+use crate::support::seed::seed;
 
 /// One number, protected by one lock.
 pub(crate) trait Resource: Sync {

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use redsync::{Fence, FenceCheck};
 
-use crate::claims::{Refused, Resource, User, fence};
-use crate::page::block;
+use crate::recipes::claims::{Refused, Resource, User, fence};
+use crate::recipes::page::block;
 
 const HEADER: &str = "Redsync-Fence";
 

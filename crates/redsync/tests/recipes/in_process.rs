@@ -4,8 +4,8 @@ use std::sync::Mutex;
 
 use redsync::{Fence, FenceCheck, Redsync, StaleFence};
 
-use crate::claims::{Refused, Resource, User};
-use crate::page::block;
+use crate::recipes::claims::{Refused, Resource, User};
+use crate::recipes::page::block;
 
 struct Account {
     fences: FenceCheck,

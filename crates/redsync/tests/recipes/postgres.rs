@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use redsync_testkit::{PostgresServer, PsqlSession, wait_until};
 
-use crate::engine::{Engine, Outcome, Session, Value};
-use crate::sql::ADMIT;
+use crate::recipes::engine::{Engine, Outcome, Session, Value};
+use crate::recipes::sql::ADMIT;
 
 /// A separate schema for each test. Tests that run at the same time share the server.
 pub(crate) struct Schema {
@@ -83,7 +83,7 @@ fn with_values(statement: &str, values: &[Value<'_>]) -> String {
 fn two_holders(schema: &Schema, isolation: &str) -> [PsqlSession; 2] {
     schema.session().batch(&format!(
         "{} INSERT INTO fence VALUES ('orders:42', 6);",
-        crate::page::block("sql", "CREATE TABLE fence")
+        crate::recipes::page::block("sql", "CREATE TABLE fence")
     ));
     [(); 2].map(|()| {
         let mut session = schema.session();

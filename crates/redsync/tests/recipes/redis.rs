@@ -5,8 +5,8 @@ use std::process::Command;
 use redsync::Fence;
 use redsync_testkit::{RedisServer, Reply};
 
-use crate::claims::{Refused, Resource, User, fence};
-use crate::page::block;
+use crate::recipes::claims::{Refused, Resource, User, fence};
+use crate::recipes::page::block;
 
 const KEY: &str = "account:7";
 

@@ -5,11 +5,11 @@ use std::thread;
 
 use redsync::Fence;
 
-use crate::claims::{Refused, Resource, User, fence};
-use crate::engine::{Engine, Outcome, Session, Value};
-use crate::page::block;
-use crate::postgres::Schema;
-use crate::sqlite::File;
+use crate::recipes::claims::{Refused, Resource, User, fence};
+use crate::recipes::engine::{Engine, Outcome, Session, Value};
+use crate::recipes::page::block;
+use crate::recipes::postgres::Schema;
+use crate::recipes::sqlite::File;
 
 const ID: &str = "7";
 const LOCK: &str = "account:7";

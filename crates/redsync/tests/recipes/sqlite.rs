@@ -3,7 +3,7 @@
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use crate::engine::{Engine, Outcome, Session, Value};
+use crate::recipes::engine::{Engine, Outcome, Session, Value};
 
 /// A database file.
 pub(crate) struct File {

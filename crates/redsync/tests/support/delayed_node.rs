@@ -13,7 +13,7 @@ use redsync::node::{
 use redsync::{LockName, Redsync, Token};
 use tokio::sync::oneshot;
 
-use crate::delegate::delegate;
+use super::delegate::delegate;
 use crate::support::DEADLINE;
 
 /// A memory node behind a network that can hold messages back.

@@ -3,7 +3,6 @@
 //! A worker is this test binary again and runs only the test `worker`. It reads commands from its standard
 //! input and writes events to its standard output, with times by the clock that all processes share. It ends
 //! with its input; the parent kills and reaps it.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::env;
 use std::fmt::Display;
@@ -253,7 +252,7 @@ struct Worker {
 impl Worker {
     fn start(urls: &str, sender: Sender<Event>) -> Self {
         let mut child = Command::new(env::current_exe().expect("this is a program"))
-            .args(["--exact", "worker", "--ignored", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "support::workers::worker", "--ignored", "--nocapture", "--test-threads=1"])
             .env(WORKER, urls)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -300,7 +299,9 @@ fn parsed(line: &str) -> Option<Event> {
 }
 
 /// The body of the test `worker`. Does nothing unless this process is a worker.
-pub(crate) fn run_if_worker() {
+#[test]
+#[ignore = "the other processes of tests, which start it"]
+fn worker() {
     let Ok(urls) = env::var(WORKER) else { return };
     let (commands, received) = mpsc::unbounded_channel();
     thread::spawn(move || {

@@ -11,9 +11,6 @@ mod redis;
 mod sql;
 mod sqlite;
 
-#[path = "../support/seed.rs"]
-mod seed;
-
 /// Makes a test of each claim for each kind of resource.
 macro_rules! claims {
     ($($resource:ident: $new:expr;)*) => {$(
