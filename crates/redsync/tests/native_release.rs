@@ -38,7 +38,7 @@ async fn a_client_whose_locks_are_free_uses_the_servers_own_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_gets_the_lock_at_once_and_the_next_release_runs_the_script() {
+async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
     let server = RedisServer::start();
     let (mutex, other) = (often_free(&server).await, often_free(&server).await);
     let guard = mutex.lock().await.unwrap();
@@ -49,7 +49,9 @@ async fn a_waiter_gets_the_lock_at_once_and_the_next_release_runs_the_script() {
 
     timeout(DEADLINE, waiter).await.expect("the lock is handed over").unwrap().unwrap();
     server.command(&["CONFIG", "RESETSTAT"]);
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    for _ in 0..110 {
+        mutex.lock().await.unwrap().unlock().await.unwrap();
+    }
     assert!(!has_deleted(&server));
 }
 

@@ -44,11 +44,11 @@ async fn hand_over(first: &Redsync, second: &Redsync) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_multiplexed_connection_takes_locks() {
+async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
     let server = RedisServer::start();
     let client = redis::Client::open(server.url()).unwrap();
     let connection = client.get_multiplexed_async_connection().await.unwrap();
-    let redsync = over(RedisRs::new("the server", connection)).await;
+    let redsync = over(RedisRs::new("the server", connection).with_pushes(&RedisRsPushes::default())).await;
     let guard = redsync.mutex("name").fenced().lock().await.unwrap();
     assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
     assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
@@ -83,4 +83,17 @@ async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
     }
     let took = hand_over(&holding, &waiting).await;
     assert!(took < NOTIFIED, "the server pushes the grant again: {took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_counts_for_its_own_node_if_connections_share_their_pushes() {
+    let (servers, pushes) = (redsync_testkit::servers(3), RedisRsPushes::default());
+    let mut builder = Redsync::builder().restart_guard(false);
+    for server in &servers {
+        builder = builder.nodes(RedisNode::with_client(
+            RedisRs::new(server.url(), manager(server, &pushes).await).with_pushes(&pushes),
+        ));
+    }
+    let took = hand_over(&crate::support::connect(&servers).await, &builder.connect().await.unwrap()).await;
+    assert!(took < NOTIFIED, "three pushes count for three nodes: {took:?}");
 }

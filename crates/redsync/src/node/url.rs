@@ -140,7 +140,7 @@ pub(crate) fn has_password(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
     let is_secret = |before: &str| {
         let name = before.trim_end().rsplit(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-        ["pas", "pwd", "auth", "secret", "token", "requirepass"].iter().any(|word| name.starts_with(word))
+        name.starts_with("pas") || ["pwd", "auth", "secret", "token", "requirepass"].contains(&name)
     };
     path.match_indices('=').any(|(at, _)| is_secret(&path[..at]))
         || [" -a ", " --pass"].iter().any(|option| path.contains(option))

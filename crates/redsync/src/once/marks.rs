@@ -129,6 +129,7 @@ impl Marks {
                 break look;
             }
         };
+        self.core.finish(false, looks.finish());
         Some(Duration::from_micros(look.micros?).saturating_sub(Duration::from_millis(look.holder?.since()?)))
     }
 
@@ -201,9 +202,9 @@ impl Seen {
             let left = if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO };
             let began = period.began(left);
             // 5d0a0db marks a period, not a run. This matters for as long as it runs beside later versions.
-            if began.is_none() && number == present && ago.is_none() {
-                (ago, is_called) =
-                    (Some(period.since_its_start(micros).saturating_sub(period.slack())), true);
+            if began.is_none() && ago.is_none() {
+                let since = period.since_its_start(micros) + period.time_of(present - number);
+                (ago, is_called) = (Some(since.saturating_sub(period.slack())), true);
             }
             ago = ago.or(began);
             marks.push((name, holder));

@@ -99,7 +99,7 @@ impl RedisNode {
         claim: &Claim,
         proposal: Proposal,
     ) -> Result<Option<Acquired>, NodeFault> {
-        let together = self.together(&claim.name, |batch| {
+        let together = self.together(&claim.name, Effect::Grants, |batch| {
             let keys = Keys::of(&claim.name);
             let batch = batch.arg("f").joined(&keys.lease()).arg(claim.token.as_str());
             let batch = batch.number(claim.expiry.as_millis()).joined(&keys.fence());
@@ -188,7 +188,7 @@ impl RedisNode {
             return Ok(None);
         }
         let (fence, retention) = numbers(claim.fence);
-        let together = self.together(&claim.name, |batch| {
+        let together = self.together(&claim.name, Effect::Grants, |batch| {
             let keys = Keys::of(&claim.name);
             let batch = batch.arg(if fence > 0 { "x" } else { "e" }).joined(&keys.lease());
             let batch = batch.arg(claim.token.as_str()).number(claim.expiry.as_millis());

@@ -102,19 +102,24 @@ impl RedisNode {
     pub(super) fn together(
         &self,
         name: &LockName,
+        effect: Effect,
         add: impl FnOnce(Command) -> Command,
     ) -> Option<Executing<'_>> {
-        let (link, live) = self.plain_connection()?;
+        let (link, live) = self.plain_connection(effect)?;
         let begin = |needs_source| if needs_source { BATCH.by_source(&[]) } else { BATCH.by_hash(&[]) };
         let reply = live.wire.send_with_others(name.as_str(), begin, add)?;
         Some(Executing::Link(Exchange::sent(&link.shared, live, reply)))
     }
 
-    /// The open connection, if it leads to an independent server. In a cluster, each request belongs to a slot. With a marker, a look at
-    /// that follows each request.
-    pub(super) fn plain_connection(&self) -> Option<(&Link, Arc<Connection>)> {
+    /// The open connection, if a request with `effect` needs nothing else. In a cluster, each request belongs to a slot. With a marker, a
+    /// look at that follows each grant.
+    pub(super) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
         let Server::Link(link) = &self.server else { return None };
-        Some((link, link.live().filter(|live| !live.is_cluster && live.marker.is_none())?))
+        Some((
+            link,
+            link.live()
+                .filter(|live| !live.is_cluster && (effect == Effect::None || live.marker.is_none()))?,
+        ))
     }
 
     /// True if the caller should repeat the refused request. The server could not write, so it applied

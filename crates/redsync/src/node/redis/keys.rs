@@ -82,6 +82,11 @@ pub(super) fn channel(client: &ClientId) -> String {
     format!("{CHANNELS}{client}")
 }
 
+/// The same for one of the client's nodes.
+pub(super) fn channel_of_node(client: &ClientId, node: u64) -> String {
+    format!("{CHANNELS}{client}{NODE}{node:x}")
+}
+
 /// The same for a cluster, where a script's messages stay in the lock's slot: one channel for each slot.
 pub(super) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
     format!("{{{}}}:redsync:{CHANNELS}{client}", tag_of(slot))
@@ -89,9 +94,10 @@ pub(super) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
 
 /// Returns the client whose channel this is.
 pub(super) fn client_of(channel: &str) -> Option<&str> {
-    channel.rsplit_once(CHANNELS).map(|(_, client)| client)
+    channel.rsplit_once(CHANNELS)?.1.split(NODE).next()
 }
 
+const NODE: &str = ":node:";
 const CHANNELS: &str = "redsync:grants:";
 
 /// True if a cluster would keep the lease and the other keys in different slots.

@@ -75,7 +75,7 @@ pub struct RedisNode {
     set_takes_nx_and_get: AtomicBool,
     /// How many locks in a row were free; see `native`.
     free_in_a_row: AtomicU32,
-    /// False once the server refused its own command for a release, as to a user without that permission.
+    /// False once a release by the server's own command has found a waiter, or was refused.
     may_delete: AtomicBool,
     /// The prefixes of lock names for which the user has all permissions.
     permitted: Mutex<HashSet<String>>,
@@ -91,6 +91,9 @@ enum Server {
         seen: Seen,
         /// The client's subscriptions.
         channels: Channels,
+        /// SAFETY RULE (protocol §7): this node's channels have this number. So a grant counts for the node that pushed it, even if the
+        /// program passes the messages of all its connections to one receiver.
+        number: u64,
     },
 }
 
@@ -141,8 +144,12 @@ impl RedisNode {
 
     /// A node that reaches its server through `client`.
     pub fn with_client(client: impl Client) -> Self {
-        let server =
-            Server::Client { client: Arc::new(client), seen: Seen::default(), channels: Channels::default() };
+        let server = Server::Client {
+            client: Arc::new(client),
+            seen: Seen::default(),
+            channels: Channels::default(),
+            number: rand::random(),
+        };
         Self::on(server, Arc::default())
     }
 

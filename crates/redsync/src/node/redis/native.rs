@@ -1,13 +1,14 @@
 //! A release without a script, on servers that compare and delete by a command of their own.
 //!
 //! That command sees no waiters. So a look at the queue follows it in the same write, and if a client waits, the script hands the free lock
-//! over. A newcomer may take the lock in between. Therefore only a client that has found many locks free in a row releases in this way.
+//! over. A newcomer may take the lock in between. Therefore only a client that has found many locks free in a row releases in this way,
+//! and only until the first such release finds a waiter.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::RedisNode;
-use super::client::Command;
+use super::client::{Command, Effect};
 use super::exchange::Exchange;
 use super::facts::DeleteIf;
 use super::keys::Keys;
@@ -33,7 +34,7 @@ impl RedisNode {
     /// Deletes the lease of `token`, if the server can and no waiter is likely.
     pub(super) async fn delete(&self, name: &LockName, token: &Token) -> Result<Left, NodeFault> {
         let is_promising = self.free_in_a_row.load(Relaxed) == FREE_IN_A_ROW && self.may_delete.load(Relaxed);
-        let Some((link, live)) = is_promising.then(|| self.plain_connection()).flatten() else {
+        let Some((link, live)) = is_promising.then(|| self.plain_connection(Effect::None)).flatten() else {
             return Ok(Left::Everything);
         };
         let delete = match live.delete_if {
@@ -46,19 +47,18 @@ impl RedisNode {
         let [deleted, waiting] = live.wire.send_all(commands);
         let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
         let waiting = Exchange::sent(&link.shared, live, waiting).await;
-        let left = match (deleted, waiting) {
-            (Value::Int(1), Ok(Value::Int(0))) => return Ok(Left::Nothing),
-            (Value::Int(1), _) => Left::HandOver,
-            (Value::Error(error), _) if matches!(error.code(), "NOPERM" | "ERR") => {
-                self.may_delete.store(false, Relaxed);
-                Left::Everything
-            }
-            _ => Left::Everything,
+        let (left, is_last) = match (deleted, waiting) {
+            (Value::Int(1), Ok(Value::Int(0))) => (Left::Nothing, false),
+            (Value::Int(1), _) => (Left::HandOver, true),
+            (Value::Error(error), _) => (Left::Everything, matches!(error.code(), "NOPERM" | "ERR")),
+            _ => (Left::Everything, false),
         };
-        self.found_free(false);
+        if is_last {
+            self.may_delete.store(false, Relaxed);
+        }
         Ok(left)
     }
 }
 
-/// After a newcomer had its chance to pass the queue, at least so many releases of this client give none.
+/// More than a script or a job ever takes, and nothing for a program whose speed depends on its locks.
 const FREE_IN_A_ROW: u32 = 100;

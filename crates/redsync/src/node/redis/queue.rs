@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::client::{Command, Messages, Reply};
+use super::client::{Command, Effect, Messages, Reply};
 use super::keys::Keys;
 use super::native::Left;
 use super::replies::{entered, holder_with_time, numbers, unexpected};
@@ -85,8 +85,8 @@ impl RedisNode {
                 let subscribing = link.subscribe("SSUBSCRIBE", &channel);
                 (cluster.unless_replaced(Some(slot), &address, subscribing).await?, 'S', channel)
             }
-            Server::Client { client: own, channels, .. } => {
-                let channel = keys::channel(client);
+            Server::Client { client: own, channels, number, .. } => {
+                let channel = keys::channel_of_node(client, *number);
                 let subscribing = || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
                 (channels.subscribe(&channel, subscribing).await?, 'P', channel)
             }
@@ -114,7 +114,7 @@ impl RedisNode {
                 let add = |batch: Command| {
                     batch.arg("r").arg(name.as_str()).arg(token.as_str()).joined(&keys.queue())
                 };
-                let is_done = match self.together(name, add) {
+                let is_done = match self.together(name, Effect::None, add) {
                     Some(together) => together.await? == Reply::Int(1),
                     None => false,
                 };

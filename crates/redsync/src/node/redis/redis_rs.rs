@@ -1,6 +1,8 @@
 //! Connections of the redis crate, for programs that have one already.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::ConnectionLike;
@@ -34,6 +36,8 @@ pub struct RedisRs<C> {
     name: String,
     connection: C,
     pushes: Option<RedisRsPushes>,
+    /// After how many breaks the client has last subscribed.
+    mended: AtomicU64,
 }
 
 /// Takes the server's messages from a connection of the redis crate, so that waiters learn of their turn at once.
@@ -46,14 +50,14 @@ pub struct RedisRsPushes(Arc<Mutex<Subscribed>>);
 #[derive(Default)]
 struct Subscribed {
     channels: Vec<(String, Messages)>,
-    /// True if the connection has broken since the last subscription.
-    is_lost: bool,
+    /// How often a connection has broken.
+    breaks: u64,
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     /// The client that uses `connection`. Messages call the server `name`, which must not contain a password.
     pub fn new(name: impl Into<String>, connection: C) -> Self {
-        Self { name: name.into(), connection, pushes: None }
+        Self { name: name.into(), connection, pushes: None, mended: AtomicU64::new(0) }
     }
 
     /// The same client, whose server notifies waiters by these messages.
@@ -69,24 +73,33 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     }
 
     /// Subscribes to all channels again if the connection has broken since.
-    async fn subscribe_again(&self) -> Result<(), NodeFault> {
-        let Some(pushes) = &self.pushes else { return Ok(()) };
-        let channels = {
-            let mut subscribed = pushes.subscribed();
-            if !std::mem::take(&mut subscribed.is_lost) {
-                return Ok(());
-            }
-            subscribed.channels.clone()
-        };
-        for (channel, messages) in channels {
-            let subscribe = Command::new("SUBSCRIBE").arg(&channel);
-            if let Err(fault) = Self::send(self.connection.clone(), &subscribe).await {
-                pushes.subscribed().is_lost = true;
-                return Err(fault);
-            }
-            messages.interrupted();
+    async fn subscribe_again(&self) {
+        let Some(pushes) = &self.pushes else { return };
+        let breaks = pushes.subscribed().breaks;
+        if self.mended.load(Relaxed) >= breaks {
+            return;
         }
-        Ok(())
+        let channels = pushes.subscribed().channels.clone();
+        for (channel, _) in &channels {
+            let sent = Self::send(self.connection.clone(), &Command::new("SUBSCRIBE").arg(channel)).await;
+            if sent.is_err_and(|fault| fault.code().is_none()) {
+                return;
+            }
+        }
+        // Only now, because the caller may drop this future.
+        self.mended.fetch_max(breaks, Relaxed);
+        pushes.interrupted();
+    }
+
+    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all other commands.
+    async fn takes_pushes(&self) -> Result<bool, NodeFault> {
+        match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
+            Ok(Reply::Array(facts)) => {
+                Ok(facts.chunks(2).any(|fact| fact == [Reply::Text(b"proto".into()), Reply::Int(3)]))
+            }
+            Err(fault) if fault.code().is_none() => Err(fault),
+            _ => Ok(false),
+        }
     }
 }
 
@@ -102,7 +115,10 @@ impl RedisRsPushes {
 
     fn take(&self, push: &PushInfo) {
         match (&push.kind, push.data.as_slice()) {
-            (PushKind::Disconnection, _) => self.subscribed().is_lost = true,
+            (PushKind::Disconnection, _) => {
+                self.subscribed().breaks += 1;
+                self.interrupted();
+            }
             (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
                 let found = self
                     .subscribed()
@@ -115,6 +131,12 @@ impl RedisRsPushes {
         }
     }
 
+    /// Has the waiters ask the server again.
+    fn interrupted(&self) {
+        let channels = self.subscribed().channels.clone();
+        channels.iter().for_each(|(_, messages)| messages.interrupted());
+    }
+
     fn subscribed(&self) -> MutexGuard<'_, Subscribed> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,14 +145,17 @@ impl RedisRsPushes {
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
     fn execute(&self, command: Command) -> Answer<'_, Reply> {
         Box::pin(async move {
-            self.subscribe_again().await?;
-            Self::send(self.connection.clone(), &command).await
+            // Together, so that no later command overtakes this one.
+            tokio::join!(biased; self.subscribe_again(), Self::send(self.connection.clone(), &command)).1
         })
     }
 
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool> {
         Box::pin(async move {
             let Some(pushes) = &self.pushes else { return Ok(false) };
+            if !self.takes_pushes().await? {
+                return Ok(false);
+            }
             let subscribe = Command::new("SUBSCRIBE").arg(channel);
             pushes.subscribed().channels.push((channel.to_owned(), messages));
             match Self::send(self.connection.clone(), &subscribe).await {

@@ -183,7 +183,12 @@ impl Sentinels {
         let mut said = *self.said.borrow();
         if !is_settled(&said) {
             let mut changes = self.said.subscribe();
-            self.said.send_modify(|said| _ = said.waits_since.get_or_insert(now));
+            // They may have answered just now. No later request may count this wait then.
+            self.said.send_modify(|said| {
+                if !is_settled(said) {
+                    said.waits_since.get_or_insert(now);
+                }
+            });
             let waited = now.saturating_since(said.waits_since.unwrap_or(now));
             match timeout(PATIENCE.saturating_sub(waited), changes.wait_for(is_settled)).await {
                 Ok(Ok(settled)) => said = *settled,
