@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use redsync_proto::course::{Course, Phase};
 use redsync_proto::leases::{Leases, RequestNumber};
 use redsync_proto::{Fence, Tally};
 
@@ -36,40 +37,26 @@ pub(crate) struct Attempt {
     pub(crate) token: Token,
     pub(crate) call: Call,
     pub(crate) leases: Leases,
-    pub(crate) phase: Phase,
+    pub(crate) course: Course,
     /// The request to all nodes whose answers the client is counting.
     pub(crate) count: Option<(RequestNumber, Tally)>,
     pub(crate) fence: Option<Fence>,
-    /// How often the client has raised the nodes' counters to agree on a fence.
-    pub(crate) rounds: u8,
     /// True if the caller has learned that it lost the lock.
     pub(crate) was_lost: bool,
     /// True if a request may have come to a node so late that the client had stopped releasing the token.
     pub(crate) is_haunted: bool,
 }
 
-/// How far an attempt has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Phase {
-    /// The client asks all nodes for the lease.
-    Asking,
-    /// It waits in the queue.
-    Waiting,
-    /// It holds the lock, and makes the nodes agree on a fence.
-    Agreeing,
-    /// The caller has the guard.
-    Held,
-    /// The client has released the token, or the attempt has failed.
-    Ended,
-}
-
 impl Client {
     /// The last attempt, unless it has ended.
     pub(crate) fn current(&self) -> Option<&Attempt> {
-        self.attempts.last().map(|attempt| &**attempt).filter(|attempt| attempt.phase != Phase::Ended)
+        self.attempts
+            .last()
+            .map(|attempt| &**attempt)
+            .filter(|attempt| attempt.course.phase() != Phase::Ended)
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.current().is_some_and(|attempt| attempt.phase == Phase::Waiting)
+        self.current().is_some_and(|attempt| attempt.course.phase() == Phase::Waiting)
     }
 }

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use redsync_proto::leases::{Leases, NextMove, Push, RequestNumber, Standing};
+use redsync_proto::course::{Course, Phase, Setback, Step};
+use redsync_proto::leases::{Leases, Push, RequestNumber, Standing};
 use redsync_proto::{Fence, Fenced, IfFree, Instant, Tally, Uptime, Verdict};
 
-use crate::client::{Attempt, Call, Phase};
+use crate::client::{Attempt, Call};
 use crate::configuration::Role;
 use crate::node::{Acquired, Extended, Placed, Token};
 use crate::rules::Rule;
@@ -51,16 +52,15 @@ impl<'a> Driver<'a> {
             token: if role.shares { Token::shared(number) } else { Token(number) },
             call,
             leases: world.leases(),
-            phase: Phase::Asking,
+            course: Course::new(world.quorum, role.waits, world.configuration.is_fenced),
             count: None,
             fence: None,
-            rounds: 0,
             was_lost: false,
             is_haunted: false,
         };
         client.attempts.push(attempt.into());
         if !role.asks_first {
-            return self.enter_queue();
+            return self.go_on();
         }
         let number = self.leases().acquire(world.term, now);
         self.this().count = Some((number, Tally::new(world.quorum)));
@@ -69,7 +69,7 @@ impl<'a> Driver<'a> {
 
     /// Enters the queue on each node that has not granted the lease.
     fn enter_queue(&mut self) {
-        (self.this().phase, self.this().count) = (Phase::Waiting, None);
+        self.this().count = None;
         let nodes = self.leases().missing();
         self.enter(&nodes);
         self.go_on();
@@ -131,15 +131,15 @@ impl<'a> Driver<'a> {
             self.this().count = Some((number, tally));
         }
         self.send(nodes, number, what, fence);
-        self.decide();
+        self.go_on();
     }
 
     /// Releases the token, wherever it may be.
     pub(crate) fn release(&mut self) {
-        if self.this().phase == Phase::Held {
+        if self.this().course.phase() == Phase::Held {
             self.state.client_mut(self.client).call = None;
         }
-        (self.this().phase, self.this().count) = (Phase::Ended, None);
+        self.end();
         self.ask_to_release();
     }
 
@@ -222,7 +222,7 @@ impl<'a> Driver<'a> {
         match push {
             Push::Counts | Push::EndsWithRelease => {}
             Push::Unconfirmed | Push::Stale => {
-                if self.this().phase == Phase::Waiting {
+                if self.this().course.phase() == Phase::Waiting {
                     self.state.client_mut(self.client).due |= 1 << node;
                 }
             }
@@ -243,7 +243,6 @@ impl<'a> Driver<'a> {
                 true => tally.agree(),
                 false => tally.decline(),
             }
-            self.decide();
         }
         self.go_on();
         let leases = self.leases();
@@ -252,82 +251,68 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Goes on if enough nodes have answered.
-    fn decide(&mut self) {
-        let Some((_, tally)) = self.this().count else { return };
-        let (verdict, is_held) = (tally.verdict(), self.is_held());
-        match (self.this().phase, verdict) {
-            (_, Verdict::Open) | (Phase::Waiting | Phase::Ended, _) => {}
-            (Phase::Asking, Verdict::Reached) if is_held => self.acquired(),
-            (Phase::Asking, Verdict::OutOfReach) if self.role().waits => self.enter_queue(),
-            (Phase::Agreeing, Verdict::Reached) if is_held => self.agree_on_fence(),
-            (Phase::Asking | Phase::Agreeing, _) => self.fail(),
-            (Phase::Held, _) => {
-                self.this().count = None;
-                let is_confirmed = verdict == Verdict::Reached && is_held;
-                let repairs = self.role().repairs && self.world.quorum.nodes() > 1;
-                if is_confirmed && repairs && !self.leases().is_granted_everywhere() {
-                    let fence = self.this().fence.map_or(0, Fence::as_u64);
-                    self.extend_to(fence, IfFree::Retake);
+    /// Takes the next step of the library's own [`Course`].
+    fn go_on(&mut self) {
+        let (now, phase) = (self.now(), self.this().course.phase());
+        let verdict = self.this().count.map_or(Verdict::OutOfReach, |(_, tally)| tally.verdict());
+        if phase == Phase::Held && verdict != Verdict::Open {
+            return self.extended(verdict);
+        }
+        let Attempt { course, leases, .. } = self.this();
+        let step = course.step(leases, verdict, now);
+        let step = self.mutated(step);
+        self.this().course.take(step);
+        match step {
+            Step::Wait => {}
+            Step::Enter => self.enter_queue(),
+            Step::Raise(number) => {
+                self.this().course.raised(true);
+                self.extend_to(number.as_u64(), IfFree::Leave);
+            }
+            Step::Hold(fence) => {
+                (self.this().fence, self.this().count) = (fence, None);
+                let (floor, shares) = (self.this().call.floor, self.role().shares);
+                self.state.agreed.extend(fence.map(|fence| Agreed { fence, floor, shares }));
+            }
+            Step::GiveUp(_) => self.fail(),
+        }
+    }
+
+    /// What a mutant does in place of `step`.
+    fn mutated(&mut self, step: Step) -> Step {
+        match (self.world.broken, step) {
+            (Some(Rule::FencesAreConfirmed), Step::Raise(number)) => Step::Hold(Some(number)),
+            (Some(Rule::FencesStandWithTheirLeases), Step::Raise(_)) => {
+                match Fenced::by(self.world.quorum, &self.leases().fences(Instant::default()), 0) {
+                    Fenced::Agreed(fence) => Step::Hold(Some(fence)),
+                    _ => step,
                 }
             }
+            _ => step,
         }
     }
 
-    /// Goes on if the client waits and need not wait any more.
-    fn go_on(&mut self) {
-        if self.this().phase != Phase::Waiting {
-            return;
-        }
-        let now = self.now();
-        match self.leases().next_move(now) {
-            NextMove::Wait => {}
-            NextMove::Hold => self.acquired(),
-            NextMove::StartOver | NextMove::ReplaceToken => self.fail(),
-        }
-    }
-
-    fn acquired(&mut self) {
-        match self.world.configuration.is_fenced {
-            true => {
-                self.this().phase = Phase::Agreeing;
-                self.agree_on_fence();
-            }
-            false => (self.this().phase, self.this().count) = (Phase::Held, None),
-        }
-    }
-
-    fn agree_on_fence(&mut self) {
+    /// Retakes lost leases once a majority has confirmed an extension.
+    fn extended(&mut self, verdict: Verdict) {
         self.this().count = None;
-        let (quorum, is_held) = (self.world.quorum, self.is_held());
-        let valid_at = match self.world.keeps(Rule::FencesStandWithTheirLeases) {
-            true => self.now(),
-            false => Instant::default(),
-        };
-        let silent = self.this().rounds.into();
-        let counted = Fenced::by(quorum, &self.leases().fences(valid_at), silent);
-        match counted {
-            Fenced::Agreed(fence) if is_held => self.hold(fence),
-            Fenced::Diverged(fence) if !self.world.keeps(Rule::FencesAreConfirmed) => self.hold(fence),
-            Fenced::Diverged(fence) if usize::from(self.this().rounds) <= quorum.nodes() => {
-                self.this().rounds += 1;
-                self.extend_to(fence.as_u64(), IfFree::Leave);
-            }
-            Fenced::Agreed(_) | Fenced::Diverged(_) | Fenced::Uncounted => self.fail(),
+        let repairs = self.role().repairs && self.world.quorum.nodes() > 1;
+        if verdict == Verdict::Reached && repairs && self.is_held() && !self.leases().is_granted_everywhere()
+        {
+            let fence = self.this().fence.map_or(0, Fence::as_u64);
+            self.extend_to(fence, IfFree::Retake);
         }
     }
 
-    fn hold(&mut self, fence: Fence) {
-        (self.this().phase, self.this().fence) = (Phase::Held, Some(fence));
-        let (floor, shares) = (self.this().call.floor, self.role().shares);
-        self.state.agreed.push(Agreed { fence, floor, shares });
+    fn end(&mut self) {
+        self.this().course.take(Step::GiveUp(Setback::Refused));
+        self.this().count = None;
     }
 
     /// Gives the attempt up. A waiting client goes on with a new token, if it may draw one.
     fn fail(&mut self) {
         match self.world.keeps(Rule::FailuresAreUndone) {
             true => self.release(),
-            false => (self.this().phase, self.this().count) = (Phase::Ended, None),
+            false => self.end(),
         }
         let drawn = self.state.client(self.client).attempts.len();
         if self.role().waits && drawn < usize::from(self.role().attempts) {

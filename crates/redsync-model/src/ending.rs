@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::client::Phase;
 use crate::configuration::{Action, Faults};
 use crate::world::{State, World};
+use redsync_proto::course::Phase;
 
 /// A client that has not got the lock after so many expiries never gets it.
 const EXPIRIES: u8 = 3;
@@ -36,7 +36,7 @@ fn ends_well(world: &World, mut state: State) -> bool {
         while let Some(action) = next(&state) {
             world.act(&mut state, action);
             waiting.retain(|client| {
-                state.client(*client).current().is_some_and(|attempt| attempt.phase != Phase::Held)
+                state.client(*client).current().is_some_and(|attempt| attempt.course.phase() != Phase::Held)
             });
             steps += 1;
             if steps == STEPS {
@@ -64,7 +64,7 @@ fn next(state: &State) -> Option<Action> {
     if !state.pushes.is_empty() {
         return Some(Action::HearPush(0));
     }
-    let of_client = |client: u8| match state.client(client).current()?.phase {
+    let of_client = |client: u8| match state.client(client).current()?.course.phase() {
         _ if state.client(client).is_crashed => None,
         Phase::Held => Some(Action::Release(client)),
         Phase::Waiting if state.renewable(client) != 0 => Some(Action::Renew(client)),

@@ -2,10 +2,10 @@
 
 use stateright::{Model, Property};
 
-use crate::client::Phase;
 use crate::configuration::Action;
 use crate::properties;
 use crate::world::{State, World};
+use redsync_proto::course::Phase;
 
 impl Model for World {
     type State = State;
@@ -78,7 +78,7 @@ impl World {
     fn moves(&self, state: &State, number: u8, actions: &mut Vec<Action>) {
         let (client, roles) = (state.client(number), &self.configuration.clients);
         let role = roles[usize::from(number)];
-        match client.current().map(|attempt| attempt.phase) {
+        match client.current().map(|attempt| attempt.course.phase()) {
             None if client.attempts.len() < usize::from(role.attempts) => {
                 // Clients that do the same are interchangeable: the first begins first.
                 let is_second = |before: u8| {

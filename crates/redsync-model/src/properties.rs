@@ -2,13 +2,14 @@
 
 use stateright::Property;
 
-use crate::client::{Attempt, Phase};
+use crate::client::Attempt;
 use crate::configuration::Configuration;
 use crate::ending;
 use crate::node::{Extended, Look, Told};
 use crate::time::instant_at;
 use crate::wire::{Said, What};
 use crate::world::{State, World};
+use redsync_proto::course::Phase;
 
 type Condition = fn(&World, &State) -> bool;
 
@@ -28,7 +29,7 @@ const ALWAYS: [(&str, Condition); 10] = [
 
 /// What must happen in some state of the worlds that name it.
 const SOMETIMES: [(&str, Condition); 14] = [
-    ("holds", |_, state| some_attempt(state, |attempt| attempt.phase == Phase::Held)),
+    ("holds", |_, state| some_attempt(state, |attempt| attempt.course.phase() == Phase::Held)),
     ("reads beside another", |world, state| holders(world, state).count() > 1),
     ("is refused", |_, state| {
         state.clients.iter().any(|client| {
@@ -48,7 +49,9 @@ const SOMETIMES: [(&str, Condition); 14] = [
     ("yields", |_, state| some_request(state, |what| what == What::Yield)),
     ("replaces a token", |_, state| some_attempt(state, |attempt| attempt.leases.needs_new_token())),
     ("raises counters", |_, state| {
-        some_attempt(state, |attempt| attempt.phase == Phase::Agreeing && attempt.rounds > 0)
+        some_attempt(state, |attempt| {
+            attempt.course.phase() == Phase::Agreeing && attempt.course.silent() > 0
+        })
     }),
     ("agrees on a second fence", |_, state| state.agreed.len() > 1),
     ("extends", |_, state| some_answer(state, |said| matches!(said, Said::Extended(Extended::Extended(_))))),
@@ -57,7 +60,7 @@ const SOMETIMES: [(&str, Condition); 14] = [
     ("holds after a restart", |_, state| {
         state.started.iter().any(Option::is_some)
             && some_attempt(state, |attempt| {
-                attempt.phase == Phase::Held && attempt.leases.is_granted_everywhere()
+                attempt.course.phase() == Phase::Held && attempt.leases.is_granted_everywhere()
             })
     }),
 ];
@@ -82,7 +85,7 @@ fn one_client_holds(world: &World, state: &State) -> bool {
 fn holders<'a>(world: &'a World, state: &'a State) -> impl Iterator<Item = &'a Attempt> {
     let now = state.instant();
     let attempts = state.attempts().map(|(_, _, attempt)| attempt);
-    attempts.filter(move |attempt| attempt.phase == Phase::Held && world.is_held(attempt, now))
+    attempts.filter(move |attempt| attempt.course.phase() == Phase::Held && world.is_held(attempt, now))
 }
 
 /// SAFETY: a lease that a client trusts is valid on its node for at least as long. Nodes that lost their data are exempt, and so
@@ -106,7 +109,7 @@ fn no_lease_is_trusted_beyond_its_end(_: &World, state: &State) -> bool {
 fn loss_is_final(world: &World, state: &State) -> bool {
     let now = state.instant();
     !some_attempt(state, |attempt| {
-        attempt.was_lost && attempt.phase == Phase::Held && world.is_held(attempt, now)
+        attempt.was_lost && attempt.course.phase() == Phase::Held && world.is_held(attempt, now)
     })
 }
 
@@ -124,7 +127,7 @@ fn fences_grow(_: &World, state: &State) -> bool {
 fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
     let (now, micros) = (state.instant(), state.micros());
     state.attempts().all(|(client, number, attempt)| {
-        attempt.phase != Phase::Ended
+        attempt.course.phase() != Phase::Ended
             || attempt.is_haunted
             || attempt.leases.is_worth_releasing(now)
             || state.nodes.iter().all(|node| {

@@ -69,7 +69,7 @@ fn followed(before: &State, after: &State) -> String {
     for client in after.clients() {
         let progress = |state: &State| {
             let attempts = &state.client(client).attempts;
-            (attempts.len(), attempts.last().map(|attempt| (attempt.phase, attempt.fence)))
+            (attempts.len(), attempts.last().map(|attempt| (attempt.course.phase(), attempt.fence)))
         };
         if let (tokens, Some((phase, fence))) = progress(after)
             && progress(before) != progress(after)

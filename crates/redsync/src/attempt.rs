@@ -9,40 +9,117 @@ use crate::events::RequestKind;
 use crate::guard::Guard;
 use crate::leases::{Core, LeaseSet, RequestNumber};
 use crate::node::{Acquired, Uptime};
+use crate::protocol::course::{Course, Setback, Step};
+use crate::protocol::{Instant, Verdict};
 use crate::settings::AttemptConfig;
 
-/// Asks every node at once for the lock. Decides as soon as the verdict is certain, or with `wait_for_all` after the last answer.
-///
-/// Cancel safe: if the caller drops this future, the client releases in the background what nodes may have granted.
+/// Tries once to acquire the lock, until `end`.
 pub(crate) async fn attempt(
     core: &Arc<Core>,
     config: AttemptConfig,
-    at_most: Duration,
+    end: Option<Instant>,
 ) -> Result<Guard, Error> {
-    if core.keeper.is_shut() {
-        return Err(Error::ShutDown);
-    }
-    let began = core.enter()?;
-    // Made before the client sends the first byte. If the caller then drops this future, the guard releases all leases.
-    let leases = LeaseSet::new(Arc::clone(core), config);
-    let guard = Guard::new(Arc::clone(&leases));
-    let asked = ask(&leases, at_most).await;
-    let left = at_most.saturating_sub(core.clock.now().saturating_since(began));
-    match asked {
-        Ok(()) => acquired(guard, &leases, left).await.map_err(|unfinished| unfinished.error),
-        Err(error) => {
-            guard.give_back(left).await;
-            Err(error)
+    core.attend_caller()?;
+    let mut attempt = Attempt::begin(core, config, false, end)?;
+    attempt.ask().await;
+    let step = attempt.step();
+    attempt.finish(step).await.map_err(|(error, _)| error)
+}
+
+/// One token on its way to the lock. It takes the steps that its [`Course`] names.
+///
+/// If it is dropped, the client releases in the background what nodes may have granted.
+pub(crate) struct Attempt {
+    /// Made before the client sends the first byte.
+    guard: Guard,
+    course: Course,
+    /// The result of the last request to all nodes, if there was one.
+    pub(crate) result: Option<Result<(), Error>>,
+    end: Option<Instant>,
+}
+
+/// The error of an attempt, and its setback if a new token may do better.
+pub(crate) type Failed = (Error, Option<Setback>);
+
+impl Attempt {
+    pub(crate) fn begin(
+        core: &Arc<Core>,
+        config: AttemptConfig,
+        waits: bool,
+        end: Option<Instant>,
+    ) -> Result<Self, Error> {
+        if core.keeper.is_shut() {
+            return Err(Error::ShutDown);
         }
+        let course = Course::new(core.quorum, waits, config.claim.fence.is_some());
+        Ok(Self { guard: Guard::new(LeaseSet::new(Arc::clone(core), config)), course, result: None, end })
+    }
+
+    pub(crate) const fn leases(&self) -> &Arc<LeaseSet> {
+        &self.guard.leases
+    }
+
+    /// Asks every node for the lease.
+    pub(crate) async fn ask(&mut self) {
+        self.result = Some(ask(self.leases(), self.time_left()).await);
+    }
+
+    pub(crate) fn step(&mut self) -> Step {
+        let verdict = if let Some(Ok(())) = self.result { Verdict::Reached } else { Verdict::OutOfReach };
+        self.guard.leases.step(&mut self.course, verdict)
+    }
+
+    /// Takes `step` and those after it. Call this when the client has nothing to wait for in a queue.
+    pub(crate) async fn finish(mut self, mut step: Step) -> Result<Guard, Failed> {
+        if let Step::Raise(_) = step {
+            // Boxed, because the counters rarely differ.
+            step = Box::pin(self.agree_on_fence()).await;
+        }
+        let leases = &self.guard.leases;
+        let (error, setback) = match (step, self.result.take()) {
+            (Step::Hold(fence), _) => {
+                leases.keep_fence(fence);
+                leases.begin_keeping();
+                // A shutdown may have begun meanwhile.
+                if !leases.core.keeper.is_shut() {
+                    return Ok(self.guard);
+                }
+                (Error::ShutDown, None)
+            }
+            (Step::GiveUp(Setback::Refused), Some(Err(error))) => (error, Some(Setback::Refused)),
+            (Step::GiveUp(Setback::Uncounted), _) => leases.uncounted(),
+            (Step::GiveUp(setback), _) => (leases.exhausted(), Some(setback)),
+            (Step::Wait | Step::Enter | Step::Raise(_), _) => (leases.exhausted(), None),
+        };
+        Err((self.give_up(error).await, setback))
+    }
+
+    /// Releases what nodes have granted, and returns `error`.
+    pub(crate) async fn give_up(self, error: Error) -> Error {
+        let left = self.time_left();
+        self.guard.give_back(left).await;
+        error
+    }
+
+    async fn agree_on_fence(&mut self) -> Step {
+        self.leases().wait_for_lower(self.time_left()).await;
+        self.result = Some(Ok(()));
+        loop {
+            let (step, left) = (self.step(), self.time_left());
+            let Step::Raise(number) = step else { return step };
+            self.result = Some(self.guard.leases.raise(&mut self.course, number, left).await);
+        }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.leases().core.time_until(self.end)
     }
 }
 
-/// Does the same as [`attempt`] for a caller that has a guard already, which releases the leases when it is dropped. If this fails,
-/// some nodes may have granted leases.
-pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(), Error> {
+async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(), Error> {
     let (core, config) = (&leases.core, &leases.config);
     let timeout = config.timing.timeout.min(at_most);
-    let (number, sent) = leases.acquire();
+    let number = leases.acquire();
     let answers = core.ask(RequestKind::Acquire, core.everyone(), timeout, |node| {
         let leases = Arc::clone(leases);
         async move {
@@ -56,45 +133,7 @@ pub(crate) async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(),
     let mut asking = Asking { leases, ballot: None };
     let ballot = asking.ballot.insert(answers.ballot(Operation::Lock, hear));
     ballot.decide(config.options().fail_fast).await;
-    ballot.result(&config.claim.name)?;
-    if leases.is_valid() {
-        return Ok(());
-    }
-    let took = core.clock.now().saturating_since(sent);
-    Err(Error::ValidityExhausted { name: config.claim.name.clone(), took })
-}
-
-/// The client acquired the lock but cannot return it to the caller.
-pub(crate) struct Unfinished {
-    pub(crate) error: Error,
-    /// True if a retry with a new token would fail too.
-    pub(crate) is_final: bool,
-}
-
-/// Hands an acquired lock to its caller, with a fence if the caller asked for one. The client spends at most `at_most` on
-/// finding the fence.
-pub(crate) async fn acquired(
-    guard: Guard,
-    leases: &Arc<LeaseSet>,
-    at_most: Duration,
-) -> Result<Guard, Unfinished> {
-    let mut left = at_most;
-    if leases.is_to_be_fenced() {
-        let began = leases.core.clock.now();
-        let agreed = Box::pin(leases.agree_on_fence(at_most)).await;
-        left = at_most.saturating_sub(leases.core.clock.now().saturating_since(began));
-        if let Err(unfinished) = agreed {
-            guard.give_back(left).await;
-            return Err(unfinished);
-        }
-    }
-    leases.begin_keeping();
-    // Checks for a shutdown again, because one may have begun meanwhile.
-    if leases.core.keeper.is_shut() {
-        guard.give_back(left).await;
-        return Err(Unfinished { error: Error::ShutDown, is_final: true });
-    }
-    Ok(guard)
+    ballot.result(&config.claim.name)
 }
 
 /// A node's answer, and how long it has remembered its leases. That is asked only after a grant, and with the restart guard.

@@ -36,7 +36,7 @@ impl Call {
     ) -> Result<Self, Error> {
         let (core, is_complete) = (Arc::clone(&waiters.core), Arc::<AtomicBool>::default());
         options.on_lost = options.on_lost.take().map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
-        let began = core.enter()?;
+        let began = core.attend_caller()?;
         let (end, ticket) = (options.wait.end(began), core.tickets.draw(&core.clock, began));
         let caller = caller.unwrap_or_else(Caller::current);
         Ok(Self { core, waiters: Arc::clone(waiters), caller, began, end, ticket, is_complete })
@@ -45,7 +45,7 @@ impl Call {
     /// Asks for one lock, without waiting.
     pub(crate) async fn ask(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
         let config = settings.config(self.core.clock.wall_micros(), || self.ticket)?;
-        attempt(&self.core, config, self.time_left()).await
+        attempt(&self.core, config, self.end).await
     }
 
     /// True if callers of this process wait for the lock, so that asking for it is in vain.
@@ -62,6 +62,6 @@ impl Call {
     }
 
     pub(crate) fn time_left(&self) -> Duration {
-        self.end.map_or(Duration::MAX, |end| end.saturating_since(self.core.clock.now()))
+        self.core.time_until(self.end)
     }
 }

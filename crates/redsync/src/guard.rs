@@ -38,7 +38,7 @@ use crate::release_request::{ReleaseRequest, release_requested};
 /// `Guard` is the guard of a lock without fences. `Guard<Fence>` also has [`fence`](Guard::fence).
 #[must_use = "a guard that is dropped releases its lock"]
 pub struct Guard<F = ()> {
-    leases: Arc<LeaseSet>,
+    pub(crate) leases: Arc<LeaseSet>,
     releases_on_drop: bool,
     /// True if an event said that the lock was acquired, and none has said yet how it ended.
     owes_event: bool,
@@ -295,7 +295,7 @@ impl<F> Guard<F> {
     /// May be dropped at any point. The release goes on in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
         if self.leases.config.options().hold_at_least.is_some() {
-            self.leases.core.enter()?;
+            self.leases.core.attend_caller()?;
             if let Some(closing) = self.leases.begin_closing() {
                 // Boxed, because few locks are kept closed.
                 return Box::pin(self.close(closing)).await;

@@ -95,7 +95,7 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn list(&self, search: &Search) -> Result<Listing, Error> {
-        self.core.enter()?;
+        self.core.attend_caller()?;
         // Dropped, it ends the passes.
         let mut passes = JoinSet::new();
         for (index, node) in self.core.nodes.iter().enumerate() {

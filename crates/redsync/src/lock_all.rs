@@ -223,7 +223,6 @@ impl InOrder {
     /// because of `refused`.
     fn refuse_to_wait(&mut self, held: usize, refused: Option<Error>) -> Result<(), Error> {
         for Wanted { settings, acquiring } in &mut self.wanted {
-            // From the second try on, the client proposes the time for a fence, and no longer its ticket.
             acquiring.tries = 1;
             if let Patience::Tries(tries) = &mut Arc::make_mut(settings).patience {
                 *tries -= 1;

@@ -133,7 +133,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
         let settings = self.settings()?;
-        let began = self.core.enter()?;
+        let began = self.core.attend_caller()?;
         let mut acquiring = Acquiring::begin(&self.core, &settings.name, began);
         let span = tracing::debug_span!("lock", lock = %settings.name);
         let locked = wait_and_lock(&self.waiters, &settings, None, &mut acquiring).instrument(span).await;
@@ -155,7 +155,7 @@ impl<F: MaybeFence> Mutex<F> {
         let mut acquiring = Acquiring::begin(&self.core, &settings.name, self.core.clock.now());
         acquiring.tries = 1;
         let span = tracing::debug_span!("lock", lock = %settings.name);
-        let tried = try_once(&self.core, &settings, Duration::MAX).instrument(span).await;
+        let tried = try_once(&self.core, &settings, None).instrument(span).await;
         match acquiring.end(tried) {
             Ok(guard) => guard.fenced().map(Some),
             Err(Error::Taken { .. }) => Ok(None),

@@ -1,7 +1,6 @@
 //! Waiting for a lock by trying again and again, as Go's redsync does.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::attempt::attempt;
 use crate::error::{Error, ErrorKind};
@@ -12,17 +11,17 @@ use crate::protocol::{Instant, RetryDelay};
 use crate::settings::Settings;
 use crate::wait::Patience;
 
-/// Makes one try with a new token, for `at_most`.
+/// Makes one try with a new token, until `end`.
 ///
 /// Cancel safe, as [`attempt`].
 pub(crate) async fn try_once(
     core: &Arc<Core>,
     settings: &Arc<Settings>,
-    at_most: Duration,
+    end: Option<Instant>,
 ) -> Result<Guard, Error> {
     let ticket = || core.tickets.draw(&core.clock, core.clock.now());
     let config = settings.config(core.clock.wall_micros(), ticket)?;
-    attempt(core, config, at_most).await
+    attempt(core, config, end).await
 }
 
 /// Tries to acquire the lock until it succeeds, until `end`, or until the tries that `settings` allow are over. Pauses for
@@ -44,8 +43,7 @@ pub(crate) async fn poll(
         counted = counted.saturating_add(1);
         *tries = tries.saturating_add(1);
         let begun = core.clock.now();
-        let at_most = end.map_or(Duration::MAX, |end| end.saturating_since(begun));
-        let error = match try_once(core, settings, at_most).await {
+        let error = match try_once(core, settings, end).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };

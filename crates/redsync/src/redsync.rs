@@ -171,7 +171,7 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let name = LockName::new(name)?;
-        self.core.enter()?;
+        self.core.attend_caller()?;
         let answers = self
             .ask_all(move |node| {
                 let name = name.clone();
@@ -234,7 +234,7 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn check_nodes(&self) -> Result<(), Error> {
-        let began = self.core.enter()?;
+        let began = self.core.attend_caller()?;
         let (core, majority) = (&self.core, self.core.quorum.majority());
         core.identities.iter().for_each(|identities| identities.suspend_unknown());
         let identify = |node: Arc<dyn Node>| async move { node.identity().await };
@@ -275,7 +275,7 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
-        self.core.enter()?;
+        self.core.attend_caller()?;
         let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
         let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
             let named = move |warning| HealthWarning { node: node.to_string(), warning };

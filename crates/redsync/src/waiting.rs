@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::attempt::{Unfinished, acquired, ask};
+use crate::attempt::{Attempt, Failed};
 use crate::clock::until;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::events;
 use crate::guard::Guard;
-use crate::leases::{Core, LeaseSet, NextMove, RequestNumber};
+use crate::leases::{LeaseSet, RequestNumber};
+use crate::protocol::course::{Setback, Step};
 use crate::protocol::{Instant, Ticket};
 use crate::service::{Waiter, Waiters};
 use crate::settings::Settings;
@@ -30,162 +31,104 @@ pub(crate) async fn wait_in_queue(
 ) -> Result<Guard, Error> {
     let (core, has_asked) = (&waiters.core, ticket.is_some());
     let ticket = ticket.unwrap_or_else(|| core.tickets.draw(&core.clock, began));
-    let (failing_since, fresh_starts, pause, has_told) = (None, 0, Duration::ZERO, false);
-    let mut wait = Wait {
-        waiters,
-        core,
-        settings,
-        has_asked,
-        ticket,
-        began,
-        end,
-        tries,
-        failing_since,
-        fresh_starts,
-        pause,
-        has_told,
-    };
+    let mut wait =
+        QueuedCall { waiters, settings, ticket, began, end, failures: Failures::default(), has_told: false };
+    let mut is_ticket_new = !has_asked;
     loop {
-        *wait.tries = wait.tries.saturating_add(1);
-        if let Some(guard) = wait.with_a_token().await? {
-            return Ok(guard);
+        *tries = tries.saturating_add(1);
+        // Later the client proposes the time for a fence, because a node may have lost its counter.
+        let proposed = match std::mem::take(&mut is_ticket_new) {
+            true => wait.ticket,
+            false => core.tickets.draw(&core.clock, core.attend_caller()?).max(wait.ticket),
+        };
+        let mut attempt =
+            Attempt::begin(core, settings.config(core.clock.wall_micros(), || proposed)?, true, end)?;
+        if proposed != wait.ticket {
+            attempt.leases().propose(proposed);
         }
-        // After QUICK_TRIES tokens, the client pauses before each further one.
-        if let Some(many) = wait.tries.checked_sub(QUICK_TRIES) {
-            let until = core.clock.now() + PAUSE_LEAST.saturating_mul(1 << many.min(10)).min(PAUSE_MOST);
-            core.clock.sleep_until(end.map_or(until, |end| end.min(until))).await;
+        if !has_asked && !waiters.is_contended(&settings.name, || core.clock.now()) {
+            attempt.ask().await;
+        }
+        let finished = match attempt.step() {
+            // Boxed, to keep the future small for callers that find the lock free.
+            Step::Enter => Box::pin(wait.in_queue(attempt)).await,
+            step => attempt.finish(step).await,
+        };
+        let pause = match finished {
+            Ok(guard) => return Ok(guard),
+            Err(failed) => wait.pause_after(failed, *tries)?,
+        };
+        if !pause.is_zero() {
+            core.clock.sleep_until(core.clock.now() + pause.min(core.time_until(end))).await;
         }
     }
 }
 
-/// One caller's wait.
-struct Wait<'a> {
+/// What stays the same when the client draws a new token.
+struct QueuedCall<'a> {
     waiters: &'a Arc<Waiters>,
-    core: &'a Arc<Core>,
-    settings: &'a Arc<Settings>,
-    /// True if the caller has asked for the lock already. The client then enters the queue at once.
-    has_asked: bool,
-    /// The caller's place in the queue. It stays the same when the client draws a new token.
+    settings: &'a Settings,
     ticket: Ticket,
     began: Instant,
     end: Option<Instant>,
-    /// How many tokens the client has drawn.
-    tries: &'a mut u32,
-    /// The pause before the next token if the nodes did not agree on a fence.
-    pause: Duration,
-    /// When the present series of failures began. A failure is a lock that expired on arrival, or that got no fence.
-    failing_since: Option<Instant>,
-    /// How often `failing_since` was reset after a real wait.
-    fresh_starts: u32,
+    failures: Failures,
     /// True if an event has said that the caller waits for restarted nodes.
     has_told: bool,
 }
 
-impl Wait<'_> {
-    /// Waits with one token. Returns `None` if the client must draw another.
-    async fn with_a_token(&mut self) -> Result<Option<Guard>, Error> {
-        let core = self.core;
-        if core.keeper.is_shut() {
-            return Err(Error::ShutDown);
-        }
-        // On the first try, the client proposes its ticket for the fence. Later it proposes the time, because a node may have lost its
-        // counter.
-        let (ticket, is_first) = (self.ticket, *self.tries == 1);
-        if !is_first {
-            core.enter()?;
-        }
-        let proposed = || {
-            if is_first { ticket } else { core.tickets.draw(&core.clock, core.clock.now()).max(ticket) }
+/// A series of locks that expired on arrival, or that got no fence.
+#[derive(Default)]
+struct Failures {
+    since: Option<Instant>,
+    /// The last pause for nodes that did not agree on a fence.
+    pause: Duration,
+    /// How many series a real wait has ended.
+    fresh_starts: u32,
+}
+
+impl QueuedCall<'_> {
+    async fn in_queue(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
+        let step = match self.wait_for_step(&mut attempt).await {
+            Ok(step) => step,
+            // The background releases what it can.
+            Err(error @ (Error::ShutDown | Error::Runtime { .. })) => return Err((error, None)),
+            Err(error) => return Err((attempt.give_up(error).await, None)),
         };
-        let config = self.settings.config(core.clock.wall_micros(), proposed)?;
-        // Made before the client sends the first byte. If the caller then drops this future, the guard releases all leases.
-        let proposal = config.claim.fence;
-        let leases = LeaseSet::new(Arc::clone(core), config);
-        if let Some(proposal) = proposal.filter(|_| !is_first) {
-            leases.propose(Ticket::from_micros(proposal.fence.as_u64()));
-        }
-        let guard = Guard::new(Arc::clone(&leases));
-        let mut refusal = None;
-        if !self.has_asked && !self.waiters.is_contended(&self.settings.name, || core.clock.now()) {
-            match ask(&leases, self.time_left()).await {
-                Ok(()) => {
-                    return match acquired(guard, &leases, self.time_left()).await {
-                        Ok(guard) => Ok(Some(guard)),
-                        Err(unfinished) => self.unfinished(unfinished).await,
-                    };
-                }
-                Err(error) if error.kind() == ErrorKind::ValidityExhausted => {
-                    guard.give_back(self.time_left()).await;
-                    return self.once_more(error);
-                }
-                // A person has to change something, so waiting does not help. The client first releases what a minority granted.
-                Err(error) if error.remedy().is_some() => {
-                    guard.give_back(self.time_left()).await;
-                    return Err(error);
-                }
-                Err(error) => {
-                    self.tell_withheld(&error);
-                    refusal = Some(error);
-                }
-            }
-        }
-        // Boxed, to keep the future small for callers that find the lock free.
-        Box::pin(self.in_queue(guard, &leases, refusal)).await
+        let guard = attempt.finish(step).await?;
+        until(&*self.waiters.core.clock, self.end, guard.leases.top_up()).await;
+        Ok(guard)
     }
 
-    async fn in_queue(
-        &mut self,
-        guard: Guard,
-        leases: &Arc<LeaseSet>,
-        refusal: Option<Error>,
-    ) -> Result<Option<Guard>, Error> {
-        let core = self.core;
-        let joined = core.clock.now();
-        let waiter = self.waiters.join(leases, self.ticket, self.began);
+    /// Enters the queue, and waits there until the client has something else to do.
+    async fn wait_for_step(&mut self, attempt: &mut Attempt) -> Result<Step, Error> {
+        let (core, refusal) = (&self.waiters.core, attempt.result.take().and_then(Result::err));
+        // A person has to change something, so waiting does not help.
+        if let Some(error) = refusal.as_ref().filter(|error| error.remedy().is_some()) {
+            return Err(error.clone());
+        }
+        let (joined, waiter) =
+            (core.clock.now(), self.waiters.join(attempt.leases(), self.ticket, self.began));
         if let Some(refusal) = refusal {
             waiter.heard(&refusal, self.began);
-        }
-        let mut first = FirstRequests::of(leases, &waiter);
-        loop {
-            let now = core.clock.now();
-            match leases.next_move() {
-                NextMove::Hold => {
-                    self.ticket = waiter.ticket().unwrap_or(self.ticket);
-                    waiter.acquired();
-                    // A background task waits for the other answers, while the nodes agree on a fence.
-                    drop(first);
-                    self.has_waited_since(joined, now);
-                    let guard = match acquired(guard, leases, self.time_left()).await {
-                        Ok(guard) => guard,
-                        Err(unfinished) => return self.unfinished(unfinished).await,
-                    };
-                    until(&*core.clock, self.end, leases.top_up()).await;
-                    return Ok(Some(guard));
-                }
-                next @ (NextMove::StartOver | NextMove::ReplaceToken) => {
-                    self.ticket = waiter.ticket().unwrap_or(self.ticket);
-                    drop(waiter);
-                    guard.give_back(self.time_left()).await;
-                    self.has_waited_since(joined, now);
-                    if next == NextMove::ReplaceToken {
-                        return Ok(None);
-                    }
-                    let name = self.settings.name.clone();
-                    let took = core.clock.now().saturating_since(self.began);
-                    return self.once_more(Error::ValidityExhausted { name, took });
-                }
-                NextMove::Wait => {}
+            if let Some(wait) = refusal.wait_for_restarted()
+                && !std::mem::replace(&mut self.has_told, true)
+            {
+                events::waits_for_restarted(&self.settings.name, wait, &refusal);
             }
-            let look_at = match waiter.look_again_at(self.began, now) {
-                Ok(look_at) => look_at,
-                Err(error) => {
-                    drop(waiter);
-                    guard.give_back(self.time_left()).await;
-                    return Err(error);
+        }
+        let mut first = FirstRequests::of(attempt.leases(), &waiter);
+        loop {
+            let (now, step) = (core.clock.now(), attempt.step());
+            if step != Step::Wait {
+                self.ticket = waiter.ticket().unwrap_or(self.ticket);
+                if !matches!(step, Step::GiveUp(_)) {
+                    waiter.acquired();
                 }
-            };
+                self.has_waited(now.saturating_since(joined));
+                return Ok(step);
+            }
+            let look_at = waiter.look_again_at(self.began, now)?;
             if !waiter.attend() {
-                // The client cannot release any more. Its leases expire.
                 return Err(Error::Runtime {
                     reason: "the tokio runtime that waited for the lock has shut down".into(),
                 });
@@ -194,67 +137,48 @@ impl Wait<'_> {
                 return Err(Error::ShutDown);
             }
             if self.end.is_some_and(|end| end <= now) {
-                let error = waiter.error(self.began, now);
-                drop(waiter);
-                guard.give_back(self.time_left()).await;
-                return Err(error);
+                return Err(waiter.error(self.began, now));
             }
-            let look_at = self.end.map_or(look_at, |end| end.min(look_at));
             tokio::select! {
                 biased;
                 () = waiter.changed() => {}
                 () = first.next() => {}
-                () = core.clock.sleep_until(look_at) => {}
+                () = core.clock.sleep_until(self.end.map_or(look_at, |end| end.min(look_at))) => {}
             }
         }
     }
 
-    /// Call this when the client acquired the lock but cannot return it, for example without a fence. Pauses before the next try.
-    async fn unfinished(&mut self, unfinished: Unfinished) -> Result<Option<Guard>, Error> {
-        match unfinished.is_final {
-            true => Err(unfinished.error),
-            false => {
-                let again = self.once_more(unfinished.error)?;
-                // The nodes may disagree for a while.
-                self.pause = (self.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST);
-                let until = self.core.clock.now() + self.pause;
-                self.core.clock.sleep_until(self.end.map_or(until, |end| end.min(until))).await;
-                Ok(again)
-            }
+    /// Returns the pause before the next token. Fails if the caller's time is up, or if tries have failed for longer than the expiry.
+    fn pause_after(&mut self, (error, setback): Failed, tries: u32) -> Result<Duration, Error> {
+        let (now, failures) = (self.waiters.core.clock.now(), &mut self.failures);
+        let pause = tries
+            .checked_sub(QUICK_TRIES)
+            .map_or(Duration::ZERO, |many| (PAUSE_LEAST * (1 << many.min(10))).min(PAUSE_MOST));
+        if setback == Some(Setback::LostYield) {
+            return Ok(pause);
         }
-    }
-
-    /// Returns `None` for another try. Returns `error` if the caller's time is up, or if tries have failed for longer than the expiry.
-    fn once_more(&mut self, error: Error) -> Result<Option<Guard>, Error> {
-        let now = self.core.clock.now();
-        let since = *self.failing_since.get_or_insert(now);
-        let is_over = self.end.is_some_and(|end| end <= now);
-        match is_over || now.saturating_since(since) > self.settings.expiry() {
-            true => Err(error),
-            false => Ok(None),
+        let is_over = self.end.is_some_and(|end| end <= now)
+            || now.saturating_since(*failures.since.get_or_insert(now)) > self.settings.expiry();
+        match setback.filter(|_| !is_over) {
+            None => Err(error),
+            Some(Setback::Expired) => Ok(pause),
+            // The nodes may disagree for a while.
+            Some(_) => {
+                failures.pause = (failures.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST);
+                Ok(pause + failures.pause)
+            }
         }
     }
 
     /// Forgets earlier failures after a real wait, [`FRESH_STARTS`] times.
-    fn has_waited_since(&mut self, joined: Instant, now: Instant) {
-        let is_long = now.saturating_since(joined) > Duration::from_secs(1).max(self.settings.expiry());
-        if is_long && self.failing_since.is_some() && self.fresh_starts < FRESH_STARTS {
-            (self.failing_since, self.pause) = (None, Duration::ZERO);
-            self.fresh_starts += 1;
-        }
-    }
-
-    fn tell_withheld(&mut self, error: &Error) {
-        if let Some(wait) = error.wait_for_restarted()
-            && !self.has_told
+    fn has_waited(&mut self, time: Duration) {
+        let Failures { since, fresh_starts, .. } = self.failures;
+        if time > Duration::from_secs(1).max(self.settings.expiry())
+            && since.is_some()
+            && fresh_starts < FRESH_STARTS
         {
-            events::waits_for_restarted(&self.settings.name, wait, error);
-            self.has_told = true;
+            self.failures = Failures { fresh_starts: fresh_starts + 1, ..Failures::default() };
         }
-    }
-
-    fn time_left(&self) -> Duration {
-        self.end.map_or(Duration::MAX, |end| end.saturating_since(self.core.clock.now()))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::settings::AttemptConfig;
 impl LeaseSet {
     /// Extends the leases to `expiry` from now on. Succeeds if a majority does so. Releases nothing if not.
     pub(crate) async fn extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
-        self.core.enter()?;
+        self.core.attend_caller()?;
         // SAFETY RULE (protocol §8): extending cannot revive a lost lock. The client does not even ask.
         if !self.is_valid() {
             return Err(Error::Lost(self.lost()));
@@ -35,7 +35,7 @@ impl LeaseSet {
         pending_expiry: Option<Expiry>,
         fence: Option<Fence>,
     ) -> Result<(), Error> {
-        self.core.enter()?;
+        self.core.attend_caller()?;
         let sent = self.core.clock.now();
         self.presume(pending_expiry);
         let Some(fence) = fence else {
@@ -53,7 +53,7 @@ impl LeaseSet {
             let reason = "its fence is not what the nodes have counted; was it cut off?";
             return Err(InvalidOption::new("lease", reason).into());
         }
-        self.keep_fence(fence);
+        self.keep_fence(Some(fence));
         self.refuse_after_failover(sent).await
     }
 

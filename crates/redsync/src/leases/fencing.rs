@@ -4,71 +4,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::LeaseSet;
-use crate::attempt::Unfinished;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::NodeFault;
-use crate::protocol::{Fence, Fenced, Instant, Proposal};
+use crate::protocol::course::{Course, Setback};
+use crate::protocol::{Fence, Fenced, Proposal};
 
 impl LeaseSet {
-    /// Finds the fence. If the nodes' counters differ, raises a majority of them to one number, within `at_most`.
-    pub(crate) async fn agree_on_fence(self: &Arc<Self>, at_most: Duration) -> Result<(), Unfinished> {
-        let Some(proposal) = self.config.claim.fence else { return Ok(()) };
-        let began = self.core.clock.now();
-        let timeout = self.config.timing.timeout.min(at_most);
-        self.wait_for_lower(began + timeout.min(at_most / 2).min(self.remaining() / 2)).await;
-        let mut silent = 0;
-        for _ in 0..=2 * self.core.quorum.nodes() {
-            let counted = self.counted(silent);
-            // SAFETY RULE (protocol §9): the nodes agree while the client holds the lock, or not at all.
-            if !self.is_valid() {
-                break;
-            }
-            let number = match counted {
-                Fenced::Agreed(fence) => {
-                    self.keep_fence(fence);
-                    return Ok(());
-                }
-                Fenced::Diverged(number) => number,
-                Fenced::Uncounted => return Err(self.uncounted(began)),
-            };
-            events::fences_differ(&self.config.claim.name, number);
-            let mut config = self.config.clone();
-            config.claim.fence = Some(Proposal { fence: number, ..proposal });
-            config.timing.timeout = config.timing.timeout.min(at_most.saturating_sub(self.since(began)));
-            // The client does not wait long for a silent node, unless the next number is far ahead: then the silent node could
-            // spare the others from following it.
-            let is_next_far_ahead = || match self.counted(silent + 1) {
-                Fenced::Diverged(next) => next.is_far_ahead_of(number) && self.is_far_ahead(next),
-                Fenced::Agreed(_) | Fenced::Uncounted => false,
-            };
-            let left = at_most.saturating_sub(self.since(began)).min(self.remaining());
-            let was_patient = is_next_far_ahead();
-            let patience = match was_patient {
-                true => config.timing.timeout.min(left / 2),
-                false => self.core.tickets.claim_window(),
-            };
-            // SAFETY RULE (protocol §9): the client raises counters by extending, which a node does for the holder only.
-            let is_agreed = || matches!(self.counted(0), Fenced::Agreed(_));
-            match self.extend_until(config, is_agreed, Some(patience)).await {
-                // The client has heard from a node that is far ahead since. It repeats the round patiently.
-                Ok(()) if !was_patient && is_next_far_ahead() => {}
-                Ok(()) => silent += 1,
-                // The caller asked for the lock, and not to extend it.
-                Err(Error::NoQuorum { nodes, .. } | Error::AlreadyExpired { nodes, .. }) => {
-                    let (name, total) = (Some(self.name()), self.core.quorum.nodes());
-                    let error = Error::NoQuorum { name, operation: Operation::Lock, total, nodes };
-                    return Err(Unfinished { error, is_final: false });
-                }
-                Err(Error::Taken { name, nodes, .. }) => {
-                    let error = Error::Taken { name, operation: Operation::Lock, nodes };
-                    return Err(Unfinished { error, is_final: false });
-                }
-                Err(_) => break,
-            }
-        }
-        let error = Error::ValidityExhausted { name: self.name(), took: self.since(began) };
-        Err(Unfinished { error, is_final: false })
+    /// Raises the counters of a majority to `number`, within `at_most`.
+    ///
+    /// SAFETY RULE (protocol §9): the client raises counters by extending, which a node does for the holder only.
+    pub(crate) async fn raise(
+        self: &Arc<Self>,
+        course: &mut Course,
+        number: Fence,
+        at_most: Duration,
+    ) -> Result<(), Error> {
+        events::fences_differ(&self.config.claim.name, number);
+        let mut config = self.config.clone();
+        config.claim.fence = config.claim.fence.map(|proposal| Proposal { fence: number, ..proposal });
+        config.timing.timeout = config.timing.timeout.min(at_most);
+        // The client does not wait long for a silent node, unless the next number is far ahead: then the silent node could spare the
+        // others from following it.
+        let is_next_far_ahead = || match self.counted(course.silent() + 1) {
+            Fenced::Diverged(next) => next.is_far_ahead_of(number) && self.is_far_ahead(next),
+            Fenced::Agreed(_) | Fenced::Uncounted => false,
+        };
+        let was_patient = is_next_far_ahead();
+        let patience = match was_patient {
+            true => config.timing.timeout.min(at_most.min(self.remaining()) / 2),
+            false => self.core.tickets.claim_window(),
+        };
+        let is_agreed = || matches!(self.counted(0), Fenced::Agreed(_));
+        let raised = self.extend_until(config, is_agreed, Some(patience)).await;
+        // If the client has heard from a node that is far ahead since, it repeats the round patiently.
+        course.raised(was_patient || !is_next_far_ahead());
+        // The caller asked for the lock, and not to extend it.
+        raised.map_err(|error| match error {
+            Error::NoQuorum { nodes, .. } | Error::AlreadyExpired { nodes, .. } => self.no_quorum(nodes),
+            Error::Taken { name, nodes, .. } => Error::Taken { name, operation: Operation::Lock, nodes },
+            _ => self.exhausted(),
+        })
     }
 
     /// True if the nodes can have agreed on `fence`: a counter has reached it, and is not ten times as high. The grants since then
@@ -76,10 +52,6 @@ impl LeaseSet {
     pub(super) fn has_counted(&self, fence: Fence) -> bool {
         let is_near = |counter: Fence| fence <= counter && fence.as_u64() > counter.as_u64() / 10;
         self.state().fences(self.core.clock.now()).any(is_near)
-    }
-
-    fn since(&self, began: Instant) -> Duration {
-        self.core.clock.now().saturating_since(began)
     }
 
     fn counted(&self, silent: usize) -> Fenced {
@@ -95,9 +67,10 @@ impl LeaseSet {
         lowest.is_some_and(|lowest| number.is_far_ahead_of(lowest)) && number.is_far_ahead_of(time())
     }
 
-    /// Waits for the answers of more nodes, until `end`, if the first majority would have to follow a node that is far ahead.
-    async fn wait_for_lower(&self, end: Instant) {
+    /// Waits for the answers of more nodes, for up to half of `at_most`, if the first majority would have to follow a node that is far ahead.
+    pub(crate) async fn wait_for_lower(&self, at_most: Duration) {
         let clock = &self.core.clock;
+        let end = clock.now() + self.config.timing.timeout.min(at_most.min(self.remaining()) / 2);
         let mut pause = Duration::from_millis(1);
         while matches!(self.counted(0), Fenced::Diverged(number) if self.is_far_ahead(number))
             && self.state().is_to_be_counted()
@@ -109,24 +82,28 @@ impl LeaseSet {
         }
     }
 
-    /// Returns why no majority has counted. Final if so many nodes cannot count that the others are no majority.
-    fn uncounted(&self, began: Instant) -> Unfinished {
-        let uncounted = self.state().uncounted();
+    /// Returns why no majority has counted. No new token helps if so many nodes cannot count that the others are no majority.
+    pub(crate) fn uncounted(&self) -> (Error, Option<Setback>) {
+        let (uncounted, quorum) = (self.state().uncounted(), self.core.quorum);
+        let setback = (uncounted.len() <= quorum.nodes() - quorum.majority()).then_some(Setback::Uncounted);
         if uncounted.is_empty() {
             // Restarted nodes granted the leases. The client releases them, and the nodes grant them anew.
-            let error = Error::ValidityExhausted { name: self.name(), took: self.since(began) };
-            return Unfinished { error, is_final: false };
+            return (self.exhausted(), setback);
         }
-        let quorum = self.core.quorum;
-        let is_final = uncounted.len() > quorum.nodes() - quorum.majority();
         let reason = "it granted the lock without a fence: its fence counter is no number, or at its end";
-        let failed = |node: String| NodeError::Failed { node, source: NodeFault::refused("FENCE", reason) };
-        let error = Error::NoQuorum {
+        let failed = |index| NodeError::Failed {
+            node: self.node_name(index),
+            source: NodeFault::refused("FENCE", reason),
+        };
+        (self.no_quorum(uncounted.into_iter().map(failed).collect()), setback)
+    }
+
+    fn no_quorum(&self, nodes: Vec<NodeError>) -> Error {
+        Error::NoQuorum {
             name: Some(self.name()),
             operation: Operation::Lock,
-            total: quorum.nodes(),
-            nodes: uncounted.into_iter().map(|index| failed(self.node_name(index))).collect(),
-        };
-        Unfinished { error, is_final }
+            total: self.core.quorum.nodes(),
+            nodes,
+        }
     }
 }

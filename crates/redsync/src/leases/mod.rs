@@ -30,9 +30,10 @@ use crate::events;
 use crate::lost::Signals;
 use crate::node::{ClientId, Node, Uptime};
 use crate::node_identities::Identities;
+use crate::protocol::course::{Course, Step};
 use crate::protocol::leases::Leases;
 pub(crate) use crate::protocol::leases::{NextMove, Push, RequestNumber, Standing};
-use crate::protocol::{Expiry, Fence, Instant, LockName, Quorum, Withheld};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Quorum, Verdict, Withheld};
 use crate::service::{Deadline, Keeper, TaskTracker, Tickets};
 use crate::settings::{AttemptConfig, Defaults};
 
@@ -57,7 +58,7 @@ pub(crate) struct Core {
 
 impl Core {
     /// Makes sure that there is a runtime to work in, and returns the time.
-    pub(crate) fn enter(&self) -> Result<Instant, Error> {
+    pub(crate) fn attend_caller(&self) -> Result<Instant, Error> {
         match self.tasks.settle() {
             true => {
                 if !self.is_described.load(Ordering::Relaxed)
@@ -81,6 +82,10 @@ impl Core {
             true => self.tasks.run(rest),
             false => self.tasks.run_soon(&self.clock, rest),
         }
+    }
+
+    pub(crate) fn time_until(&self, end: Option<Instant>) -> Duration {
+        end.map_or(Duration::MAX, |end| end.saturating_since(self.clock.now()))
     }
 
     /// The indexes of all nodes.
@@ -137,12 +142,12 @@ impl LeaseSet {
         })
     }
 
-    /// Registers a request to acquire, which goes to all nodes. Returns its number, and the instant that its leases count from.
+    /// Registers a request to acquire, which goes to all nodes.
     ///
     /// SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The undo must be armed already.
-    pub(crate) fn acquire(&self) -> (RequestNumber, Instant) {
+    pub(crate) fn acquire(&self) -> RequestNumber {
         let sent = self.core.clock.now();
-        (self.state().acquire(self.config.term(), sent), sent)
+        self.state().acquire(self.config.term(), sent)
     }
 
     /// Records that another process acquired the token, and that any node may have the lease. See
@@ -150,6 +155,19 @@ impl LeaseSet {
     pub(crate) fn presume(&self, pending_expiry: Option<Expiry>) {
         let (pending, now) = (pending_expiry.map(Expiry::as_duration), self.core.clock.now());
         self.state().presume(pending, self.config.term(), now);
+    }
+
+    pub(crate) fn step(&self, course: &mut Course, verdict: Verdict) -> Step {
+        let now = self.core.clock.now();
+        course.step(&mut self.state(), verdict, now)
+    }
+
+    /// The error for leases that ended before the caller got them.
+    pub(crate) fn exhausted(&self) -> Error {
+        Error::ValidityExhausted {
+            name: self.name(),
+            took: self.core.clock.now().saturating_since(self.drawn),
+        }
     }
 
     /// True if the client holds the lock.
@@ -207,8 +225,8 @@ impl LeaseSet {
         self.fence.get().copied()
     }
 
-    pub(super) fn keep_fence(&self, fence: Fence) {
-        self.fence.get_or_init(|| fence);
+    pub(crate) fn keep_fence(&self, fence: Option<Fence>) {
+        fence.inspect(|fence| _ = self.fence.set(*fence));
     }
 
     /// Records that node `index`, with its counter at `fence`, granted the lease in answer to request `number`. The node said

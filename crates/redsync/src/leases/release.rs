@@ -15,7 +15,7 @@ impl LeaseSet {
     /// Releases the token on every node that may have it. Fails unless a majority confirms the release.
     /// Unless `wait_for_all` is set, a background task waits for answers that cannot change the result.
     pub(crate) async fn release(self: &Arc<Self>) -> Result<(), Error> {
-        let now = self.core.enter()?;
+        let now = self.core.attend_caller()?;
         let mut ballot = self.ask_to_release(false, now);
         ballot.decide(self.config.options().fail_fast).await;
         let result = ballot.result(&self.config.claim.name);

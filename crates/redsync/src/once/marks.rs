@@ -65,8 +65,8 @@ impl Marks {
     /// Returns whether the job is to be done; or for a caller that holds the lock, whether it was when the caller `came`. Such a caller
     /// goes on asking for the expiry if too few nodes tell.
     pub(super) async fn ask(&self, came: Option<Instant>) -> Result<Answer, Error> {
-        let end =
-            self.core.enter()? + came.map_or(Duration::ZERO, |_| self.config.timing.expiry.as_duration());
+        let end = self.core.attend_caller()?
+            + came.map_or(Duration::ZERO, |_| self.config.timing.expiry.as_duration());
         loop {
             let (mut votes, mut errors, mut time) = (Vec::new(), Vec::new(), Duration::ZERO);
             let (job, period, is_guarded) =
@@ -135,7 +135,7 @@ impl Marks {
 
     /// Records a run that `began` then: writes its mark to a majority of nodes. Tries for as long as the expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
-        let end = self.core.enter()? + self.config.timing.expiry.as_duration();
+        let end = self.core.attend_caller()? + self.config.timing.expiry.as_duration();
         loop {
             let ago = self.core.clock.now().saturating_since(began);
             let (job, period, mut claim) = (self.job.clone(), self.period, self.config.claim.clone());
