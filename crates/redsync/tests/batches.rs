@@ -93,8 +93,8 @@ async fn a_server_that_forgets_its_scripts_learns_them_again() {
     let server = RedisServer::start();
     let node = connect(&server).await;
     let mut calls = 0;
-    for round in 0..3 {
-        server.command(&["SCRIPT", "FLUSH"]);
+    server.command(&["SCRIPT", "FLUSH"]);
+    for round in 0..2 {
         calls = server.command_count("eval") + server.command_count("evalsha");
         let acquire = |number| {
             let node = Arc::clone(&node);

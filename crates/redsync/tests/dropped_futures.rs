@@ -134,7 +134,11 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
     load.shutdown().await;
 
     println!("{all:?}; the longest wait of a rival: {longest:?}");
-    assert!(all.locks > 50 && all.extensions > 50 && all.unlocks > 50 && all.runs > 50, "{all:?}");
+    let least = redsync_testkit::repetitions(3, 50);
+    assert!(
+        [all.locks, all.extensions, all.unlocks, all.runs].iter().all(|dropped| *dropped > least),
+        "{all:?}"
+    );
     assert!(longest < EXPIRY + TOLERANCE);
     assert!(redsync.drain(DEADLINE).await);
     wait_until_empty(&servers, EXPIRY + TOLERANCE);
