@@ -15,19 +15,19 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::cli::{AcquireArgs, RunArgs};
-use crate::duration::in_words;
 use crate::exit::Exit;
-use crate::fence;
-use crate::held;
-use crate::moment::now_in_millis;
-use crate::names;
-use crate::nesting;
-use crate::nodes::Fleet;
-use crate::origin::Origin;
-use crate::queue::{Place, Queue};
+use crate::process::nesting;
+use crate::process::signals::Signals;
 use crate::report::{Failure, Report, millis, one_line};
-use crate::signals::Signals;
-use crate::withheld::Withheld;
+use crate::show::fence;
+use crate::show::held;
+use crate::show::moment::now_in_millis;
+use crate::show::queue::{Place, Queue};
+use crate::show::withheld::Withheld;
+use crate::store::nodes::Fleet;
+use crate::store::origin::Origin;
+use crate::text::duration::in_words;
+use crate::text::names;
 
 /// How long the client keeps the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,11 +11,11 @@ use redsync::node::{OwnerLabel, Payload, redacted};
 use redsync::{Guard, Guards, InvalidOption};
 use rustix::process::Signal;
 
-use crate::duration;
 use crate::exit::Exit;
 use crate::help;
+use crate::process::signals;
 use crate::report::{Failure, Report};
-use crate::signals;
+use crate::text::duration;
 use crate::version;
 
 /// Run a command while holding a lock: flock(1) for a fleet

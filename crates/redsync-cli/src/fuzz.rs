@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redsync_testkit::fuzz;
 
-use crate::{duration, lease_text};
+use crate::text::{duration, lease_text};
 
 #[test]
 fn durations() {

@@ -1,109 +1,20 @@
 //! The `redsync` command: `flock(1)` for a fleet.
 //!
-//! | file | idea |
-//! |---|---|
-//! | `cli` | the command line and its help |
-//! | `help` | the tables and examples of the help and the manual page |
-//! | `duration` | durations as text: `500ms`, `8s`, `1m30s` |
-//! | `nodes` | which nodes the arguments and the environment name |
-//! | `node_list` | a list of nodes, as people save it |
-//! | `inherited` | the nodes that a command inherits from the `run` that it works under |
-//! | `last_store` | notices a lock that was in another store before |
-//! | `local_store` | the store on this machine, for one user or for all |
-//! | `signals` | signals as events |
-//! | `acquire` | waiting for a lock, and the progress shown meanwhile |
-//! | `run` | runs a command while the client holds the lock |
-//! | `lead` | keeps a command running while this client leads |
-//! | `run_lock` | the locks that a command runs under: their time, their limit and their watcher |
-//! | `once` | runs a command once in each period |
-//! | `ending` | ends the command before its lock expires |
-//! | `names` | names of locks as people read and type them |
-//! | `nesting` | the locks that enclosing `run` commands hold |
-//! | `child` | the command's process, which gets SIGTERM if redsync dies |
-//! | `environment` | the variables that tell the command of its locks |
-//! | `start_failure` | why a command did not start |
-//! | `group` | the command's process group |
-//! | `tree` | all processes that the command started, in any group or session |
-//! | `processes` | the processes of this machine, from proc(5) |
-//! | `rights` | a command that runs as another user |
-//! | `watch` | the watcher: ends the command's processes after redsync was killed |
-//! | `remains` | finds the command's processes outside its group after redsync was killed |
-//! | `orphans` | reaps children that this process inherited |
-//! | `job` | job control: the command stops and continues together with redsync |
-//! | `terminal` | which process group is in the terminal's foreground |
-//! | `lease_commands` | `lock`, `extend`, `unlock` |
-//! | `lease_text` | finds the lease in what `extend` and `unlock` get |
-//! | `origin` | which nodes a lease is from |
-//! | `force` | `unlock --force`: takes a lock from its holder |
-//! | `status` | `status`: the holder and the waiters |
-//! | `slots` | the slots of a semaphore and their holders |
-//! | `leader` | who leads |
-//! | `ls` | `ls`: the held locks |
-//! | `doctor` | `doctor`: what keeps the nodes from locking, and what to change |
-//! | `checkup` | what `doctor` knows about one node |
-//! | `held` | the holder, as text and as JSON |
-//! | `moment` | points in time, as text |
-//! | `fence` | the holder's fence, and what to do about a broken counter |
-//! | `queue` | the waiters and their places |
-//! | `withheld` | restarted nodes, whose votes do not count yet |
-//! | `man` | the manual page |
-//! | `completions` | completion scripts for shells |
-//! | `report` | results, errors and warnings, as text and as JSON |
-//! | `version` | version, commit, target and built-in features |
-//! | `exit` | exit codes |
+//! `cli` reads the command line, and `store` opens the nodes. Each subcommand has a file in `commands`.
 
 mod acquire;
-mod ask;
-mod checkup;
-mod child;
 mod cli;
-mod completions;
-mod doctor;
-mod duration;
-mod ending;
-mod environment;
+mod commands;
 mod exit;
-mod fence;
-mod force;
 #[cfg(test)]
 mod fuzz;
-mod group;
-mod held;
 mod help;
-mod inherited;
-mod job;
-mod last_store;
-mod lead;
-mod leader;
-mod lease_commands;
-mod lease_text;
-mod local_store;
-mod ls;
-mod man;
-mod moment;
-mod names;
-mod nesting;
-mod node_list;
-mod nodes;
-mod once;
-mod origin;
-mod orphans;
-mod processes;
-mod queue;
-mod remains;
+mod process;
 mod report;
-mod rights;
-mod run;
-mod run_lock;
-mod signals;
-mod slots;
-mod start_failure;
-mod status;
-mod terminal;
-mod tree;
+mod show;
+mod store;
+mod text;
 mod version;
-mod watch;
-mod withheld;
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -112,10 +23,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::cli::{Cli, Command};
+use crate::commands::{
+    ask, completions, doctor, force, lead, leader, lease_commands, ls, man, once, run, status,
+};
 use crate::exit::Exit;
-use crate::orphans::Orphans;
+use crate::process::orphans::Orphans;
+use crate::process::signals::Signals;
+use crate::process::watch;
 use crate::report::{Failure, Report};
-use crate::signals::Signals;
+use crate::store::{last_store, nodes};
+use crate::text::names;
 
 fn main() -> ExitCode {
     if let Some(watcher) = watch::WatcherProcess::from_arguments() {

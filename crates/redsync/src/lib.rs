@@ -82,70 +82,50 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod ask;
-mod attempt;
 #[cfg(test)]
 mod auto_traits;
+mod background;
 #[cfg(feature = "blocking")]
 pub mod blocking;
-mod call;
-mod caller;
 pub mod clock;
-mod election;
 mod error;
 mod events;
-mod fence_check;
-mod fenced;
-mod forcing;
 #[cfg(test)]
 mod fuzz;
-mod guard;
-mod guards;
-mod identity;
 pub mod inspect;
-mod inspection;
-mod lease;
 mod leases;
-mod listing;
-mod lock_all;
-mod lost;
-mod mark;
-mod mutex;
+mod lock;
+mod look;
 pub mod node;
-mod node_identities;
-mod once;
 mod options;
 #[cfg(doctest)]
 mod pages;
-mod polling;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod redsync;
-mod release_request;
-mod rw_mutex;
-mod semaphore;
-mod service;
 mod settings;
+mod several;
+mod tokens;
 mod wait;
-mod waiting;
 
 use redsync_proto as protocol;
 
-pub use self::election::{Election, Leadership};
 pub use self::error::{Error, ErrorKind, Lost, NodeError, Operation};
-pub use self::fence_check::{FenceCheck, StaleFence};
-pub use self::guard::Guard;
-pub use self::guards::{Guards, LostSignals};
-pub use self::lease::{InvalidLease, Lease};
-pub use self::lock_all::LockAll;
-pub use self::lost::LostSignal;
-pub use self::mutex::Mutex;
+pub use self::lock::election::{Election, Leadership};
+pub use self::lock::fence_check::{FenceCheck, StaleFence};
+pub use self::lock::guard::Guard;
+pub use self::lock::lease::{InvalidLease, Lease};
+pub use self::lock::lost::LostSignal;
+pub use self::lock::mutex::Mutex;
+pub use self::lock::rw_mutex::RwMutex;
+pub use self::look::release_request::ReleaseRequest;
 pub use self::node::fault::Remedy;
 pub use self::node::url::InvalidUrl;
-pub use self::once::{Once, Turn};
 pub use self::options::LockOptions;
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};
 pub use self::redsync::{Builder, Redsync};
-pub use self::release_request::ReleaseRequest;
-pub use self::rw_mutex::RwMutex;
-pub use self::semaphore::{Permit, Semaphore};
+pub use self::several::guards::{Guards, LostSignals};
+pub use self::several::lock_all::LockAll;
+pub use self::several::once::{Once, Turn};
+pub use self::several::semaphore::{Permit, Semaphore};
 pub use self::wait::Wait;

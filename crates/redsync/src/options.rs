@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lost::OnLost;
+use crate::lock::lost::OnLost;
 use crate::node::Succession;
 use crate::wait::Wait;
 
@@ -180,7 +180,7 @@ macro_rules! option_methods {
             /// **It must not block.** It runs in the background, and the functions of other guards wait for it.
             #[must_use]
             pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
-                self $(.$options)* .on_lost = Some($crate::lost::OnLost::new(function));
+                self $(.$options)* .on_lost = Some($crate::lock::lost::OnLost::new(function));
                 self
             }
 

@@ -6,21 +6,21 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::ask::Returned;
+use crate::background::{Keeper, TaskTracker, Tickets, Waiters};
 use crate::clock::{Clock, SystemClock, until};
 use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
-use crate::guard::Guard;
-use crate::identity::this_process;
-use crate::inspection::{HealthWarning, Inspection, NodeReport};
-use crate::lease::Lease;
 use crate::leases::Core;
-use crate::lock_all::LockAll;
-use crate::mutex::Mutex;
+use crate::lock::guard::Guard;
+use crate::lock::lease::Lease;
+use crate::lock::mutex::Mutex;
+use crate::look::inspection::{HealthWarning, Inspection, NodeReport};
+use crate::node::identities::{Identities, Voter};
 use crate::node::{self, ClientId, IntoNodes, Look, Node, NodeFault, Uptime};
-use crate::node_identities::{Identities, Voter};
 use crate::protocol::{Expiry, LockName, OwnerLabel, Quorum};
-use crate::service::{Keeper, TaskTracker, Tickets, Waiters};
 use crate::settings::Defaults;
+use crate::several::lock_all::LockAll;
+use crate::tokens::this_process;
 
 /// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync: `Redsync`, `New`.
 ///

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::identity::{drawn_reader_token, drawn_token};
 use crate::node::Claim;
 use crate::options::{LockOptions, TokenFn};
 use crate::protocol::leases::LeaseTerm;
@@ -12,6 +11,7 @@ use crate::protocol::{
     Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload, Proposal,
     Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
 };
+use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{Patience, Way};
 
 /// The options of one lock, and what follows from them and from the [`Defaults`].

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{Guard, Redsync, RuntimeThread};
-use crate::election::{Election as AsyncElection, LeaderState, Observer as AsyncObserver};
 use crate::error::{Error, Lost};
-use crate::lost::LostSignal;
+use crate::lock::election::{Election as AsyncElection, LeaderState, Observer as AsyncObserver};
+use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::Fence;
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Guard, Redsync, RuntimeThread};
-use crate::caller::Caller;
 use crate::error::{Error, Lost};
-use crate::fenced::MaybeFence;
-use crate::guards::{Guards as AsyncGuards, LostSignals, any, together};
-use crate::lease::Lease;
-use crate::lock_all::LockAll as AsyncLockAll;
+use crate::lock::caller::Caller;
+use crate::lock::fenced::MaybeFence;
+use crate::lock::lease::Lease;
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, Instant};
+use crate::several::guards::{Guards as AsyncGuards, LostSignals, any, together};
+use crate::several::lock_all::LockAll as AsyncLockAll;
 
 impl Redsync {
     /// The locks called `names`, to hold all of them at once; see [`redsync::Redsync::lock_all`](crate::Redsync::lock_all).

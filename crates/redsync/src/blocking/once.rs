@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
-use crate::lost::LostSignal;
-use crate::once::{LastRun, Once as AsyncOnce, Record};
+use crate::lock::lost::LostSignal;
 use crate::options::LockOptions;
+use crate::several::once::{LastRun, Once as AsyncOnce, Record};
 
 /// A job that runs once in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
 ///

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use redsync_testkit::fuzz;
 
 use crate::clock::{Clock, SystemClock};
-use crate::lease::Lease;
+use crate::lock::lease::Lease;
 use crate::node;
 use crate::protocol::{Fence, LockName, OwnerLabel, Token};
 

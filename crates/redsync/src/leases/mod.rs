@@ -8,13 +8,13 @@
 //! | `mod` | the set: answers to a request for the lock, and whether the client holds it |
 //! | `places` | waiting in the nodes' queues, and the grants that nodes push |
 //! | `extend`, `fencing`, `release` | requests to all nodes |
-//! | `keep` | renewal and loss of a guard |
+//! | `renewal` | renewal and loss of a guard |
 
 mod extend;
 mod fencing;
-mod keep;
 mod places;
 mod release;
+mod renewal;
 
 use std::fmt;
 use std::ops::Range;
@@ -23,18 +23,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 pub(crate) use self::release::Closing;
-use crate::caller::Caller;
+use crate::background::{Deadline, Keeper, TaskTracker, Tickets};
 use crate::clock::Clock;
 use crate::error::{Error, NodeError};
 use crate::events;
-use crate::lost::Signals;
+use crate::lock::caller::Caller;
+use crate::lock::lost::Signals;
+use crate::node::identities::Identities;
 use crate::node::{ClientId, Node, Uptime};
-use crate::node_identities::Identities;
 use crate::protocol::course::{Course, Step};
 use crate::protocol::leases::Leases;
 pub(crate) use crate::protocol::leases::{NextMove, Push, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Quorum, Verdict, Withheld};
-use crate::service::{Deadline, Keeper, TaskTracker, Tickets};
 use crate::settings::{AttemptConfig, Defaults};
 
 /// What all locks of one [`Redsync`](crate::Redsync) share.

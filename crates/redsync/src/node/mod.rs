@@ -13,6 +13,7 @@
 mod connection_string;
 pub(crate) mod fault;
 mod host;
+pub(crate) mod identities;
 mod into;
 pub(crate) mod list;
 mod memory;
@@ -37,10 +38,10 @@ pub use self::place::{Claim, ClientId, Entered, Grant, Listener, Look, Place, Pl
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::{Sharing, SqliteNode};
 pub use self::url::redacted;
-pub use crate::identity::{drawn_reader_token, drawn_token, random_token, this_process};
 pub use crate::protocol::{
     Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, Ticket, Uptime,
 };
+pub use crate::tokens::{drawn_reader_token, drawn_token, random_token, this_process};
 
 // These have their public names at the root and in `inspect`.
 pub(crate) use self::fault::Remedy;

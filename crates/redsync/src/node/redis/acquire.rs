@@ -13,7 +13,7 @@ use crate::node::{Acquired, Answer, Claim, Extended, IfFree, NodeFault, TimeLeft
 use crate::protocol::Proposal;
 
 impl RedisNode {
-    pub(super) fn acquire_lease<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
+    pub(crate) fn acquire_lease<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
         if claim.token.is_shared() {
             return Box::pin(self.acquire_shared(claim));
         }
@@ -154,7 +154,7 @@ impl RedisNode {
         }
     }
 
-    pub(super) async fn extend_lease(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+    pub(crate) async fn extend_lease(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
         if let Some(extended) = self.extend_together(claim, if_free).await? {
             return Ok(extended);
         }

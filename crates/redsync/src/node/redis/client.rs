@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::account::Account;
+use super::connect::account::Account;
 use super::faults::refused;
 use super::pushes::Pushes;
 pub use super::wire::Command;
-pub(super) use super::wire::Effect;
+pub(crate) use super::wire::Effect;
 use super::wire::Value;
 use crate::node::{Answer, NodeFault};
 
@@ -54,7 +54,7 @@ pub struct Messages {
 }
 
 impl Messages {
-    pub(super) fn new(channel: &str, pushes: &Arc<Pushes>) -> Self {
+    pub(crate) fn new(channel: &str, pushes: &Arc<Pushes>) -> Self {
         Self { channel: channel.into(), pushes: Arc::clone(pushes) }
     }
 
@@ -84,7 +84,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub(super) fn read(value: Value, account: &Account) -> Result<Self, NodeFault> {
+    pub(crate) fn read(value: Value, account: &Account) -> Result<Self, NodeFault> {
         match value {
             Value::Nil => Ok(Self::Nil),
             Value::Int(number) => Ok(Self::Int(number)),

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use super::client::{Command, Effect, Reply};
-use super::connection::Connection;
+use super::connect::connection::Connection;
+use super::connect::link::{DEMOTED, Link, Shared};
 use super::keys::Key;
-use super::link::{DEMOTED, Link, Shared};
-use super::marker::Marker;
 use super::scripts::{BATCH, Script};
-use super::sentinel::Sentinels;
-use super::slots::has_moved;
+use super::servers::marker::Marker;
+use super::servers::sentinel::Sentinels;
+use super::servers::slots::has_moved;
 use super::wire::{Pending, Value};
 use super::{RedisNode, Server};
 use crate::clock::{self, Clock, SystemClock};
@@ -22,7 +22,7 @@ use crate::protocol::{self, LockName};
 impl RedisNode {
     /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a replica, runs it once more on the next
     /// connection, which may reach the new primary.
-    pub(super) async fn run_on_primary(
+    pub(crate) async fn run_on_primary(
         &self,
         name: &LockName,
         script: &'static Script,
@@ -38,7 +38,7 @@ impl RedisNode {
     }
 
     /// Runs a script for the lock `name`. If the user lacks permissions, the fault names them.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         name: &LockName,
         script: &'static Script,
@@ -73,7 +73,7 @@ impl RedisNode {
     }
 
     /// Runs a script by EVALSHA. If the server does not have the script, runs it once by EVAL.
-    pub(super) async fn evaluate(
+    pub(crate) async fn evaluate(
         &self,
         script: &'static Script,
         keys: &[Key<'_>],
@@ -89,7 +89,7 @@ impl RedisNode {
     }
 
     /// Sends `command` once.
-    pub(super) fn execute(&self, command: Command) -> Executing<'_> {
+    pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match &self.server {
             Server::Link(link) => link.execute(command),
             Server::Cluster(cluster) => Executing::Boxed(Box::pin(cluster.execute(command))),
@@ -99,7 +99,7 @@ impl RedisNode {
 
     /// Sends a request about the lock `name` in one script with those of other callers, which costs the server less than one script for
     /// each. `add` appends it, in the format that `batch.lua` reads. `None`, or the reply nil: the request has to travel alone.
-    pub(super) fn together(
+    pub(crate) fn together(
         &self,
         name: &LockName,
         effect: Effect,
@@ -113,7 +113,7 @@ impl RedisNode {
 
     /// The open connection, if a request with `effect` needs nothing else. In a cluster, each request belongs to a slot. With a marker, a
     /// look at that follows each grant.
-    pub(super) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
+    pub(crate) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
         let Server::Link(link) = &self.server else { return None };
         Some((
             link,
@@ -124,7 +124,7 @@ impl RedisNode {
 
     /// True if the caller should repeat the refused request. The server could not write, so it applied
     /// nothing, and its connection was given up. The next one may reach the new primary.
-    pub(super) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
+    pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
         fault.code().is_some_and(|code| DEMOTED.contains(&code))
             && matches!(&self.server, Server::Link(link) if link.live().is_none())
     }
@@ -132,7 +132,7 @@ impl RedisNode {
 
 impl Link {
     /// Sends `command` once; see [`Client::execute`](super::client::Client::execute).
-    pub(super) fn execute(&self, command: Command) -> Executing<'_> {
+    pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match self.live() {
             Some(live) if live.marker.is_none() || command.effect() == Effect::None => {
                 Executing::Link(Exchange::begin(&self.shared, live, command))
@@ -144,7 +144,7 @@ impl Link {
     }
 
     /// As [`execute`](Self::execute), with the server's own errors.
-    pub(super) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
+    pub(crate) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
         let mut live = self.connection().await?;
         let has_effect = command.effect() != Effect::None;
         if has_effect && let Some(refusal) = self.check(&mut live).await? {
@@ -158,7 +158,7 @@ impl Link {
     }
 
     /// Sends `command` to a server of a cluster that is just taking over its slot.
-    pub(super) async fn exchange_while_moving(&self, command: Command) -> Result<Value, NodeFault> {
+    pub(crate) async fn exchange_while_moving(&self, command: Command) -> Result<Value, NodeFault> {
         let mut live = self.connection().await?;
         if let Some(refusal) = self.check(&mut live).await? {
             return Ok(refusal);
@@ -234,7 +234,7 @@ impl Link {
     ///
     /// The caller's next request uses this connection or a later one. On a later one, it has to subscribe
     /// again.
-    pub(super) async fn subscribe(&self, verb: &str, channel: &str) -> Result<bool, NodeFault> {
+    pub(crate) async fn subscribe(&self, verb: &str, channel: &str) -> Result<bool, NodeFault> {
         let live = match self.live() {
             Some(live) => live,
             None => Box::pin(self.connection()).await?,
@@ -254,7 +254,7 @@ impl Link {
 }
 
 /// A command that is under way.
-pub(super) enum Executing<'a> {
+pub(crate) enum Executing<'a> {
     /// On an open connection. This is a hand-written future because each lock polls several of them, through
     /// all layers above.
     Link(Exchange<'a>),
@@ -277,7 +277,7 @@ impl Future for Executing<'_> {
 }
 
 /// One command and its reply.
-pub(super) struct Exchange<'a> {
+pub(crate) struct Exchange<'a> {
     shared: &'a Arc<Shared>,
     live: Arc<Connection>,
     since: protocol::Instant,
@@ -297,7 +297,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// An exchange whose command has been sent.
-    pub(super) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
+    pub(crate) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
         Self { shared, live, since: clock::coarse_now(), progress: Progress::Sent(reply) }
     }
 }

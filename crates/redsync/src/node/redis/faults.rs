@@ -2,13 +2,13 @@
 
 use std::io;
 
-use super::account::Account;
+use super::connect::account::Account;
 use super::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
 /// The connection broke before the login was answered: the server has applied nothing. `first` holds the first bytes that it sent.
-pub(super) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
+pub(crate) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
     if closed_silently(broken, first) && !has_tls {
         let hint = "the server closed the connection without an answer; it may expect TLS (rediss://), or not be a Redis";
         return NodeFault::unreachable(format!("cannot connect: {hint}"));
@@ -17,7 +17,7 @@ pub(super) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, accoun
 }
 
 /// A failure to open the socket, or to agree on TLS.
-pub(super) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
+pub(crate) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
     if let Some(what) = not_redis(first, has_tls, account) {
         return NodeFault::unreachable(format!("cannot connect: {what}")).with_remedy(Remedy::Node);
     }
@@ -25,13 +25,13 @@ pub(super) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, accou
 }
 
 /// True if the server closed the connection without sending anything.
-pub(super) fn closed_silently(broken: &Broken, first: &[u8]) -> bool {
+pub(crate) fn closed_silently(broken: &Broken, first: &[u8]) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     first.is_empty()
         && matches!(broken.cause.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
-pub(super) fn speaks_tls_fault() -> NodeFault {
+pub(crate) fn speaks_tls_fault() -> NodeFault {
     NodeFault::unreachable(format!("cannot connect: {SPEAKS_TLS}")).with_remedy(Remedy::Node)
 }
 
@@ -41,8 +41,8 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
     let cause = in_plain_words(&error.to_string());
     let cause = account.blank(&cause);
     #[cfg(feature = "tls")]
-    if let Some(failure) = super::tls::Failure::of(error) {
-        use super::tls::Failure;
+    if let Some(failure) = super::connect::tls::Failure::of(error) {
+        use super::connect::tls::Failure;
         let (hint, remedy) = match failure {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
@@ -61,7 +61,7 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
 }
 
 /// The connection broke before the reply arrived.
-pub(super) fn disconnect_fault(Broken { is_sent, cause }: &Broken) -> NodeFault {
+pub(crate) fn disconnect_fault(Broken { is_sent, cause }: &Broken) -> NodeFault {
     let message = format!("the connection broke: {}", in_plain_words(&cause.to_string()));
     let fault = if *is_sent { NodeFault::disconnected(message) } else { NodeFault::unreachable(message) };
     match cause.raw_os_error() {
@@ -82,7 +82,7 @@ fn in_plain_words(text: &str) -> String {
 }
 
 /// Returns the reason if the server does not know scripts. `reply` is the one to `SCRIPT LOAD`, which the user may not be allowed.
-pub(super) fn no_scripts(reply: &Result<Value, Broken>, account: &Account) -> Option<NodeFault> {
+pub(crate) fn no_scripts(reply: &Result<Value, Broken>, account: &Account) -> Option<NodeFault> {
     let Ok(Value::Error(error)) = reply else { return None };
     let details = error.details();
     let said = clean(&account.blank(details), QUOTED);
@@ -94,7 +94,7 @@ pub(super) fn no_scripts(reply: &Result<Value, Broken>, account: &Account) -> Op
 }
 
 /// True if the server, or a proxy before it, refused HELLO because it does not know RESP3.
-pub(super) fn lacks_hello(error: &ErrorReply) -> bool {
+pub(crate) fn lacks_hello(error: &ErrorReply) -> bool {
     let details = error.details().to_ascii_lowercase();
     error.code() == "NOPROTO" || details.starts_with("unknown command") && details.contains("hello")
 }
@@ -135,7 +135,7 @@ fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
 }
 
 /// Turns an error reply into a fault that says what to do.
-pub(super) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
+pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
     // Some errors quote the whole command, and with it the token or the password.
     let detail = detail.split_once(", with args").map_or(detail, |(said, _)| said);
     // Only the beginning is shown, so the rest need not be searched for secrets.
@@ -218,11 +218,11 @@ pub(super) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 /// How many characters of a server's words a message quotes.
 const QUOTED: usize = 200;
 
-pub(super) const INDEPENDENT: &str =
+pub(crate) const INDEPENDENT: &str =
     "name one server that is in no cluster, or several that are independent of each other";
 
 /// True if the user lacks a permission. Within scripts, some versions send no code for that.
-pub(super) fn is_denial(code: &str, detail: &str) -> bool {
+pub(crate) fn is_denial(code: &str, detail: &str) -> bool {
     code == "NOPERM"
         || detail.contains("user executing the script")
         || detail.contains("ACL failure in script")
@@ -237,11 +237,11 @@ fn denied_command(detail: &str) -> Option<&str> {
 }
 
 /// The connection broke before the first request.
-pub(super) fn disconnect_before_use(broken: &Broken) -> NodeFault {
+pub(crate) fn disconnect_before_use(broken: &Broken) -> NodeFault {
     disconnect_fault(&Broken { is_sent: false, ..broken.clone() })
 }
 
-pub(super) fn is_denied(fault: &NodeFault) -> bool {
+pub(crate) fn is_denied(fault: &NodeFault) -> bool {
     is_denial(fault.code().unwrap_or_default(), &fault.to_string())
 }
 

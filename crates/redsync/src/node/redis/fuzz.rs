@@ -12,8 +12,8 @@ use std::time::Duration;
 use redsync_testkit::fuzz;
 use tokio::io::AsyncWriteExt;
 
-use super::account::Account;
 use super::client::Messages;
+use super::connect::account::Account;
 use super::wire::{Broken, ErrorReply, Value, Wire, replies_in};
 use super::*;
 use crate::node::Grant;

@@ -3,57 +3,57 @@
 //! The keys beside the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]). So no
 //! lock's name is the key of another lock's queue or counter.
 
-use super::slots::tag_of;
+use super::servers::slots::tag_of;
 use crate::node::ClientId;
 use crate::protocol::LockName;
 
 /// The keys of one lock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Keys<'a> {
+pub(crate) struct Keys<'a> {
     name: &'a str,
     is_tagged: bool,
 }
 
 /// A key in parts. The command joins them, because each request builds its keys.
-pub(super) type Key<'a> = [&'a str; 3];
+pub(crate) type Key<'a> = [&'a str; 3];
 
 impl<'a> Keys<'a> {
-    pub(super) fn of(name: &'a LockName) -> Self {
+    pub(crate) fn of(name: &'a LockName) -> Self {
         Self { name: name.as_str(), is_tagged: name.has_hash_tag() }
     }
 
     /// The lease. Its key is the lock's name.
-    pub(super) const fn lease(self) -> Key<'a> {
+    pub(crate) const fn lease(self) -> Key<'a> {
         [self.name, "", ""]
     }
 
     /// The queue: a sorted set with two members for each waiter; see `place.lua`.
-    pub(super) const fn queue(self) -> Key<'a> {
+    pub(crate) const fn queue(self) -> Key<'a> {
         self.beside("}:redsync:line", ":redsync:tagged:line")
     }
 
     /// The fence counter.
-    pub(super) const fn fence(self) -> Key<'a> {
+    pub(crate) const fn fence(self) -> Key<'a> {
         self.beside("}:redsync:fence", ":redsync:tagged:fence")
     }
 
     /// The readers' leases: a sorted set; see `readers.lua`.
-    pub(super) const fn readers(self) -> Key<'a> {
+    pub(crate) const fn readers(self) -> Key<'a> {
         self.beside("}:redsync:readers", ":redsync:tagged:readers")
     }
 
     /// The keys that scripts take for a reader: those of [`all`](Self::all), and its own.
-    pub(super) const fn of_reader(self) -> [Key<'a>; 4] {
+    pub(crate) const fn of_reader(self) -> [Key<'a>; 4] {
         [self.lease(), self.queue(), self.fence(), self.readers()]
     }
 
     /// The keys that scripts take: the lease, the queue and the fence counter.
-    pub(super) const fn all(self) -> [Key<'a>; 3] {
+    pub(crate) const fn all(self) -> [Key<'a>; 3] {
         [self.lease(), self.queue(), self.fence()]
     }
 
     /// A key in the same slot that never exists.
-    pub(super) const fn none(self) -> Key<'a> {
+    pub(crate) const fn none(self) -> Key<'a> {
         self.beside("}:redsync:none", ":redsync:tagged:none")
     }
 
@@ -70,30 +70,30 @@ impl<'a> Keys<'a> {
 }
 
 /// The marker of a server that another may replace. No lock's name may contain this.
-pub(super) const MARKER: &str = "{}:redsync:marker";
+pub(crate) const MARKER: &str = "{}:redsync:marker";
 
 /// The same for a server of a cluster, in one of its slots.
-pub(super) fn marker_in_slot(slot: u16) -> String {
+pub(crate) fn marker_in_slot(slot: u16) -> String {
     format!("{{{}}}:redsync:marker", tag_of(slot))
 }
 
 /// The channel for a client's grants.
-pub(super) fn channel(client: &ClientId) -> String {
+pub(crate) fn channel(client: &ClientId) -> String {
     format!("{CHANNELS}{client}")
 }
 
 /// The same for one of the client's nodes.
-pub(super) fn channel_of_node(client: &ClientId, node: u64) -> String {
+pub(crate) fn channel_of_node(client: &ClientId, node: u64) -> String {
     format!("{CHANNELS}{client}{NODE}{node:x}")
 }
 
 /// The same for a cluster, where a script's messages stay in the lock's slot: one channel for each slot.
-pub(super) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
+pub(crate) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
     format!("{{{}}}:redsync:{CHANNELS}{client}", tag_of(slot))
 }
 
 /// Returns the client whose channel this is.
-pub(super) fn client_of(channel: &str) -> Option<&str> {
+pub(crate) fn client_of(channel: &str) -> Option<&str> {
     channel.rsplit_once(CHANNELS)?.1.split(NODE).next()
 }
 
@@ -101,7 +101,7 @@ const NODE: &str = ":node:";
 const CHANNELS: &str = "redsync:grants:";
 
 /// True if a cluster would keep the lease and the other keys in different slots.
-pub(super) fn is_split(name: &LockName) -> bool {
+pub(crate) fn is_split(name: &LockName) -> bool {
     name.as_str().as_bytes().contains(&b'}') && !name.has_hash_tag()
 }
 
@@ -109,7 +109,7 @@ pub(super) fn is_split(name: &LockName) -> bool {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::slots::{hashed, slot_of};
+    use super::super::servers::slots::{hashed, slot_of};
     use super::*;
 
     fn queue(name: &str) -> String {

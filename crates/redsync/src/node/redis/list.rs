@@ -10,7 +10,7 @@ use crate::protocol::{LockName, Token};
 impl RedisNode {
     /// Takes one step of a `SCAN` and looks at the keys. No step blocks the server for longer than about a
     /// millisecond.
-    pub(super) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
+    pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
         let (next, names) = self.scan(search, from).await?;
         let mut page = Page::new(Vec::new(), next);
         // A server may return more keys than requested. In a cluster, a script looks at one slot.

@@ -1,44 +1,24 @@
 //! A node on a Redis or Valkey server.
 
-mod account;
 mod acquire;
-pub(crate) mod address;
 pub(crate) mod client;
-mod cluster;
-mod connection;
-mod dial;
-mod endpoint;
-pub(crate) mod examine;
+pub(crate) mod connect;
+pub(crate) mod doctor;
 mod exchange;
-mod facts;
 mod faults;
-pub(crate) mod finding;
 #[cfg(test)]
 mod fuzz;
-mod inquiry;
 mod keys;
-mod link;
 mod list;
-mod login;
-mod marker;
 mod native;
-#[cfg(feature = "tls")]
-mod pem;
 mod permissions;
 mod pushes;
 mod queue;
 #[cfg(feature = "redis-rs")]
 pub(crate) mod redis_rs;
-mod replicas;
 mod replies;
-mod rounds;
 mod scripts;
-mod sentinel;
-mod slots;
-mod stream;
-mod takeover;
-#[cfg(feature = "tls")]
-mod tls;
+pub(crate) mod servers;
 mod wire;
 
 use std::collections::HashSet;
@@ -49,12 +29,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
 use self::client::{Client, Command, Reply};
-use self::cluster::Cluster;
-use self::facts::{Facts, Seen};
+use self::connect::address;
+use self::connect::link::Link;
 use self::keys::Keys;
-use self::link::Link;
 use self::pushes::{Channels, Pushes};
 use self::replies::{looked, unexpected};
+use self::servers::cluster::Cluster;
+use self::servers::facts;
+use self::servers::facts::{Facts, Seen};
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, InvalidUrl, Listener, Look,
     Node, NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,

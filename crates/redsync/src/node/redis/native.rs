@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::RedisNode;
 use super::client::{Command, Effect};
 use super::exchange::Exchange;
-use super::facts::DeleteIf;
 use super::keys::Keys;
+use super::servers::facts::DeleteIf;
 use super::wire::Value;
 use crate::node::NodeFault;
 use crate::protocol::{LockName, Token};
 
 /// What is left to the release script.
 #[derive(PartialEq, Eq)]
-pub(super) enum Left {
+pub(crate) enum Left {
     Nothing,
     HandOver,
     Everything,
@@ -26,13 +26,13 @@ pub(super) enum Left {
 
 impl RedisNode {
     /// Records whether a request found a lock free of other clients.
-    pub(super) fn found_free(&self, is_free: bool) {
+    pub(crate) fn found_free(&self, is_free: bool) {
         let count = |run| if is_free { (run < FREE_IN_A_ROW).then_some(run + 1) } else { Some(0) };
         _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
     }
 
     /// Deletes the lease of `token`, if the server can and no waiter is likely.
-    pub(super) async fn delete(&self, name: &LockName, token: &Token) -> Result<Left, NodeFault> {
+    pub(crate) async fn delete(&self, name: &LockName, token: &Token) -> Result<Left, NodeFault> {
         let is_promising = self.free_in_a_row.load(Relaxed) == FREE_IN_A_ROW && self.may_delete.load(Relaxed);
         let Some((link, live)) = is_promising.then(|| self.plain_connection(Effect::None)).flatten() else {
             return Ok(Left::Everything);

@@ -8,8 +8,8 @@
 use std::collections::HashSet;
 use std::sync::{LazyLock, MutexGuard, PoisonError};
 
-use super::account::Account;
 use super::client::{Command, Reply};
+use super::connect::account::Account;
 use super::faults::is_denied;
 use super::keys::Keys;
 use super::replies::unexpected;
@@ -20,14 +20,14 @@ use crate::protocol::words::clean;
 
 impl RedisNode {
     /// True if [`permit`](Self::permit) has to run before the grant.
-    pub(super) fn needs_permit(&self, name: &LockName) -> bool {
+    pub(crate) fn needs_permit(&self, name: &LockName) -> bool {
         self.account().names_a_user() && !self.permitted().contains(prefix(name))
     }
 
     /// Fails if the user lacks a permission that the lock needs.
     ///
     /// Cancel safe: it changes nothing on the server.
-    pub(super) async fn permit(&self, name: &LockName) -> Result<(), NodeFault> {
+    pub(crate) async fn permit(&self, name: &LockName) -> Result<(), NodeFault> {
         match self.missing(name).await {
             Ok(missing) if missing.is_empty() => {
                 let mut permitted = self.permitted();
@@ -46,7 +46,7 @@ impl RedisNode {
     }
 
     /// Returns `fault`, or if the server denied something, a fault that names the missing permissions.
-    pub(super) async fn with_missing_permissions(&self, name: &LockName, fault: NodeFault) -> NodeFault {
+    pub(crate) async fn with_missing_permissions(&self, name: &LockName, fault: NodeFault) -> NodeFault {
         if !is_denied(&fault) {
             return fault;
         }
@@ -61,7 +61,7 @@ impl RedisNode {
     }
 
     /// Returns the ACL rules that the user lacks: `+COMMAND`, or `~KEY` for a key of this lock.
-    pub(super) async fn missing(&self, name: &LockName) -> Result<Vec<String>, NodeFault> {
+    pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<String>, NodeFault> {
         let keys = Keys::of(name);
         let arguments = [keys.lease(), keys.queue(), keys.fence(), keys.none(), keys.readers()];
         let with_arguments =
@@ -103,7 +103,7 @@ impl RedisNode {
         self.permitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn account(&self) -> &Account {
+    pub(crate) fn account(&self) -> &Account {
         static NOBODY: LazyLock<Account> = LazyLock::new(Account::default);
         match &self.server {
             Server::Link(link) => link.account(),

@@ -12,17 +12,17 @@ use crate::protocol::{Fence, LockName, Round, Token};
 
 /// The listeners, by client.
 #[derive(Debug, Default)]
-pub(super) struct Pushes(Mutex<HashMap<ClientId, Weak<dyn Listener>>>);
+pub(crate) struct Pushes(Mutex<HashMap<ClientId, Weak<dyn Listener>>>);
 
 impl Pushes {
-    pub(super) fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
+    pub(crate) fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         let mut listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         listeners.retain(|_, listener| listener.strong_count() > 0);
         listeners.insert(client.clone(), listener);
     }
 
     /// Passes a message on to the channel's listener.
-    pub(super) fn message(&self, channel: &str, payload: &[u8]) {
+    pub(crate) fn message(&self, channel: &str, payload: &[u8]) {
         let Some(client) = keys::client_of(channel) else { return };
         let listener = {
             let listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +38,7 @@ impl Pushes {
     }
 
     /// Notifies all listeners that messages may have been lost.
-    pub(super) fn interrupted(&self) {
+    pub(crate) fn interrupted(&self) {
         let listeners: Vec<Arc<dyn Listener>> = {
             let listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             listeners.values().filter_map(Weak::upgrade).collect()
@@ -69,11 +69,11 @@ fn parse(text: &str) -> Option<Message> {
 
 /// The subscriptions of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Channels(Mutex<HashMap<Box<str>, Arc<OnceCell<bool>>>>);
+pub(crate) struct Channels(Mutex<HashMap<Box<str>, Arc<OnceCell<bool>>>>);
 
 impl Channels {
     /// Subscribes once. Returns false if the server or the client refuses subscriptions.
-    pub(super) async fn subscribe<F: Future<Output = Result<bool, NodeFault>>>(
+    pub(crate) async fn subscribe<F: Future<Output = Result<bool, NodeFault>>>(
         &self,
         channel: &str,
         subscribing: impl FnOnce() -> F,

@@ -6,14 +6,14 @@ use super::client::{Command, Effect, Messages, Reply};
 use super::keys::Keys;
 use super::native::Left;
 use super::replies::{entered, holder_with_time, numbers, unexpected};
-use super::slots::slot_of;
+use super::servers::slots::slot_of;
 use super::{RedisNode, Server, keys, scripts};
 use crate::node::place::no_places;
 use crate::node::{ClientId, Entered, NodeFault, Place, Placed, Released, Succession};
 use crate::protocol::{LockName, Token};
 
 impl RedisNode {
-    pub(super) async fn enter_queue(
+    pub(crate) async fn enter_queue(
         &self,
         client: &ClientId,
         places: &[Place],
@@ -66,7 +66,7 @@ impl RedisNode {
 
     /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an empty text if
     /// the client cannot subscribe.
-    pub(super) async fn contact(&self, client: &ClientId, name: &LockName) -> Result<String, NodeFault> {
+    pub(crate) async fn contact(&self, client: &ClientId, name: &LockName) -> Result<String, NodeFault> {
         let (is_subscribed, kind, channel) = match &self.server {
             Server::Link(link) => {
                 let is_cluster = link.facts().await?.is_some_and(|facts| facts.is_cluster);
@@ -94,7 +94,7 @@ impl RedisNode {
         Ok(if is_subscribed { format!("{kind}{channel}") } else { String::new() })
     }
 
-    pub(super) async fn release_lease(
+    pub(crate) async fn release_lease(
         &self,
         name: &LockName,
         token: &Token,
@@ -168,7 +168,7 @@ const UNFINISHED: i64 = 10;
 
 /// Paces the further calls of a script that has not dropped all dead waiters yet.
 #[derive(Default)]
-pub(super) struct FurtherCalls(u32);
+pub(crate) struct FurtherCalls(u32);
 
 impl FurtherCalls {
     /// The first calls follow without a pause: enough for some 30,000 dead waiters.
@@ -178,7 +178,7 @@ impl FurtherCalls {
     const PAUSE: Duration = Duration::from_millis(20);
 
     /// Waits before the next call, if necessary. Cancel safe.
-    pub(super) async fn pause(&mut self) {
+    pub(crate) async fn pause(&mut self) {
         self.0 += 1;
         if self.0 > Self::AT_ONCE {
             Box::pin(tokio::time::sleep(Self::PAUSE)).await;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use redis::aio::ConnectionLike;
 use redis::{PushInfo, PushKind, RedisError, Value};
 
-use super::account::Account;
 use super::client::{Client, Command, Messages, Reply};
+use super::connect::account::Account;
 use super::faults::refused;
 use crate::node::{Answer, NodeFault};
 

@@ -7,7 +7,7 @@ use crate::node::{Entered, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft
 use crate::protocol::{Fence, Proposal, Ticket};
 
 /// Reads `{holder, milliseconds left, microseconds, place…}`.
-pub(super) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
+pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
     let Reply::Array(parts) = reply else { return None };
     let (Some(holder), [Reply::Int(micros), places @ ..]) = (parts.get(..2), parts.get(2..)?) else {
         return None;
@@ -24,7 +24,7 @@ pub(super) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
 
 /// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader, milliseconds left, …}, token, ticket, token,
 /// ticket, …}`.
-pub(super) fn looked(reply: &Reply) -> Option<Look> {
+pub(crate) fn looked(reply: &Reply) -> Option<Look> {
     let Reply::Array(parts) = reply else { return None };
     let [
         holder,
@@ -60,22 +60,22 @@ pub(super) fn looked(reply: &Reply) -> Option<Look> {
 }
 
 /// Reads a fence counter. 0 means that there is none; 2⁵³ means that it is past its end.
-pub(super) fn fence_at(counter: i64) -> Option<Fence> {
+pub(crate) fn fence_at(counter: i64) -> Option<Fence> {
     Fence::new(u64::try_from(counter).ok()?).ok()
 }
 
 /// Returns the proposed fence, or 0, and the counter's retention in milliseconds, as scripts take them.
-pub(super) fn numbers(proposal: Option<Proposal>) -> (u64, u64) {
+pub(crate) fn numbers(proposal: Option<Proposal>) -> (u64, u64) {
     proposal.map_or((0, 0), |proposal| (proposal.fence.as_u64(), millis(proposal.retention)))
 }
 
 /// Returns at least 1, and at most what a server can store.
-pub(super) fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).clamp(1, 1 << 52)
 }
 
 /// Reads a script's `{value, milliseconds left}`. −1 means a key without an expiry.
-pub(super) fn holder_with_time(reply: &[Reply]) -> Result<Holder, NodeFault> {
+pub(crate) fn holder_with_time(reply: &[Reply]) -> Result<Holder, NodeFault> {
     let [Reply::Text(token), Reply::Int(millis)] = reply else {
         return Err(NodeFault::nonsense(format!("the server answered {reply:?} in place of a holder")));
     };
@@ -84,10 +84,10 @@ pub(super) fn holder_with_time(reply: &[Reply]) -> Result<Holder, NodeFault> {
     Ok(holder_of(token, time_left))
 }
 
-pub(super) fn holder_of(token: &[u8], time_left: TimeLeft) -> Holder {
+pub(crate) fn holder_of(token: &[u8], time_left: TimeLeft) -> Holder {
     Holder::new(String::from_utf8_lossy(token), time_left)
 }
 
-pub(super) fn unexpected(what: &str, reply: &Reply) -> NodeFault {
+pub(crate) fn unexpected(what: &str, reply: &Reply) -> NodeFault {
     NodeFault::nonsense(format!("the server answered {reply:?} to {what}"))
 }

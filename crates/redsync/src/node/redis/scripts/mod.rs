@@ -6,7 +6,7 @@ use super::client::{Command, Effect};
 use super::keys::Key;
 
 /// A script's source, and the SHA-1 by which the server knows it.
-pub(super) struct Script {
+pub(crate) struct Script {
     source: String,
     hash: String,
     effect: Effect,
@@ -15,7 +15,7 @@ pub(super) struct Script {
 /// Declares scripts, each with its effect and the files that it consists of.
 macro_rules! scripts {
     ($($name:ident, $effect:ident: $($file:literal)+;)*) => {$(
-        pub(super) static $name: LazyLock<Script> =
+        pub(crate) static $name: LazyLock<Script> =
             LazyLock::new(|| Script::new(Effect::$effect, &[$(include_str!(concat!($file, ".lua"))),+]));
     )*};
 }
@@ -44,17 +44,17 @@ impl Script {
     }
 
     /// Loads the script into the server's cache without running it.
-    pub(super) fn load(&self) -> Command {
+    pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)
     }
 
     /// Runs the cached script on `keys`. The caller adds the arguments.
-    pub(super) fn by_hash(&self, keys: &[Key<'_>]) -> Command {
+    pub(crate) fn by_hash(&self, keys: &[Key<'_>]) -> Command {
         called("EVALSHA", &self.hash, keys).with_effect(self.effect)
     }
 
     /// Runs the script from its source, which also caches it. The caller adds the arguments.
-    pub(super) fn by_source(&self, keys: &[Key<'_>]) -> Command {
+    pub(crate) fn by_source(&self, keys: &[Key<'_>]) -> Command {
         called("EVAL", &self.source, keys).with_effect(self.effect)
     }
 }

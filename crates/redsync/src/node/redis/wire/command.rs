@@ -13,7 +13,7 @@ pub struct Command {
 
 /// What the server may do for the client because of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) enum Effect {
+pub(crate) enum Effect {
     #[default]
     /// It neither grants nor extends a lease.
     None,
@@ -30,18 +30,18 @@ impl Command {
     }
 
     /// The command `name`, with room for this many arguments and bytes.
-    pub(in super::super) fn with_room(name: &str, arguments: usize, bytes: usize) -> Self {
+    pub(crate) fn with_room(name: &str, arguments: usize, bytes: usize) -> Self {
         /// The length of a part, and the line ends.
         const FRAME: usize = 8;
         let parts = Vec::with_capacity(name.len() + bytes + (1 + arguments) * FRAME);
         Self { parts, ..Self::default() }.arg(name)
     }
 
-    pub(in super::super) fn with_effect(self, effect: Effect) -> Self {
+    pub(crate) fn with_effect(self, effect: Effect) -> Self {
         Self { effect, ..self }
     }
 
-    pub(in super::super) const fn effect(&self) -> Effect {
+    pub(crate) const fn effect(&self) -> Effect {
         self.effect
     }
 
@@ -63,7 +63,7 @@ impl Command {
     }
 
     /// Adds one argument that consists of these parts.
-    pub(in super::super) fn joined(mut self, parts: &[&str]) -> Self {
+    pub(crate) fn joined(mut self, parts: &[&str]) -> Self {
         self.begin_part(parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| self.parts.extend_from_slice(part.as_bytes()));
         self.parts.extend_from_slice(b"\r\n");
@@ -81,7 +81,7 @@ impl Command {
     }
 
     /// Appends the command as a server reads it.
-    pub(in super::super) fn write(&self, bytes: &mut Vec<u8>) {
+    pub(crate) fn write(&self, bytes: &mut Vec<u8>) {
         write_head(b'*', self.count, bytes);
         bytes.extend_from_slice(&self.parts);
     }

@@ -42,7 +42,7 @@ impl fmt::Display for Refused {
     }
 }
 
-pub(in super::super) const TOO_LARGE: &str = "the server sent a reply of more than 1 MiB, larger than any that redsync asks for; is it a Redis server?";
+pub(crate) const TOO_LARGE: &str = "the server sent a reply of more than 1 MiB, larger than any that redsync asks for; is it a Redis server?";
 
 /// Turns bytes into messages.
 #[derive(Debug, Default)]

@@ -23,19 +23,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::unconstrained;
 
 pub use self::command::Command;
-pub(super) use self::command::Effect;
-pub(super) use self::decode::TOO_LARGE;
+pub(crate) use self::command::Effect;
+pub(crate) use self::decode::TOO_LARGE;
 use self::decode::{Decoder, Message};
 use self::requests::Requests;
-pub(super) use self::value::{Broken, ErrorReply, Value};
+pub(crate) use self::value::{Broken, ErrorReply, Value};
 
 /// The bytes to and from a server.
-pub(super) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// A connection to one server.
-pub(super) struct Wire {
+pub(crate) struct Wire {
     state: Mutex<State>,
     /// Never locked while `state` is, but the other way round.
     stream: Mutex<Outgoing>,
@@ -84,11 +84,11 @@ struct Outgoing {
 }
 
 /// Takes the messages that belong to no request: the kind first.
-pub(super) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
+pub(crate) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 
 impl Wire {
     /// A connection over `transport`, and its driver. The connection works while the driver runs, and breaks when it is dropped.
-    pub(super) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
+    pub(crate) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
         let stream = Outgoing {
             transport: Some(transport),
             bytes: Vec::new(),
@@ -111,13 +111,13 @@ impl Wire {
     }
 
     /// Sends a request.
-    pub(super) fn send(self: &Arc<Self>, command: &Command) -> Pending {
+    pub(crate) fn send(self: &Arc<Self>, command: &Command) -> Pending {
         let [reply] = self.send_all([command]);
         reply
     }
 
     /// Sends requests, with no other one in between.
-    pub(super) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> [Pending; N] {
+    pub(crate) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> [Pending; N] {
         let mut state = self.state();
         if let Some(broken) = &state.broken {
             return commands.map(|_| Pending(Place::Broken(broken.clone())));
@@ -132,7 +132,7 @@ impl Wire {
     ///
     /// `join` appends the request to the common command. `new` begins that command, by the script's source if the server has lost the script.
     /// A reply of nil means that the request must travel alone.
-    pub(super) fn send_with_others(
+    pub(crate) fn send_with_others(
         self: &Arc<Self>,
         name: &str,
         new: impl FnOnce(bool) -> Command,
@@ -223,7 +223,7 @@ impl Wire {
 }
 
 /// The reply to one request. If it is dropped, the request takes effect all the same.
-pub(super) struct Pending(Place);
+pub(crate) struct Pending(Place);
 
 enum Place {
     Slot(Arc<Wire>, u32),
@@ -256,7 +256,7 @@ impl Drop for Pending {
 }
 
 /// Reads the replies, and writes what callers have left to it. Completes when the connection has broken.
-pub(super) struct Driver {
+pub(crate) struct Driver {
     wire: Arc<Wire>,
     decoder: Decoder,
     /// What has come, from `begin` to `end`.
@@ -397,7 +397,7 @@ const INPUT: usize = 4096;
 
 /// Returns the replies that `bytes` consist of, up to the first error.
 #[cfg(test)]
-pub(super) fn replies_in(mut bytes: &[u8]) -> Vec<Value> {
+pub(crate) fn replies_in(mut bytes: &[u8]) -> Vec<Value> {
     let (mut decoder, mut replies) = (Decoder::default(), Vec::new());
     while let Ok((used, Some(message))) = decoder.next(bytes) {
         bytes = &bytes[used..];

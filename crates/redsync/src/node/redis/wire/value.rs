@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// RESP3 has more types than RESP2. Here, they are what RESP2 would send: a map is an array with each key before its value, a boolean is 0
 /// or 1, and other numbers and texts are text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) enum Value {
+pub(crate) enum Value {
     Nil,
     Int(i64),
     Text(Vec<u8>),
@@ -18,27 +18,27 @@ pub(in super::super) enum Value {
 
 /// An error reply: a code in one word, and details for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct ErrorReply(String);
+pub(crate) struct ErrorReply(String);
 
 impl ErrorReply {
-    pub(in super::super) fn new(line: impl Into<String>) -> Self {
+    pub(crate) fn new(line: impl Into<String>) -> Self {
         Self(line.into())
     }
 
-    pub(in super::super) fn code(&self) -> &str {
+    pub(crate) fn code(&self) -> &str {
         self.0.split_once(' ').map_or(&self.0, |(code, _)| code)
     }
 
     /// Empty if there is only a code.
-    pub(in super::super) fn details(&self) -> &str {
+    pub(crate) fn details(&self) -> &str {
         self.0.split_once(' ').map_or("", |(_, details)| details)
     }
 }
 
 /// Why a request has no reply.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Broken {
+pub(crate) struct Broken {
     /// False if the server certainly never got the whole request.
-    pub(in super::super) is_sent: bool,
-    pub(in super::super) cause: Arc<io::Error>,
+    pub(crate) is_sent: bool,
+    pub(crate) cause: Arc<io::Error>,
 }

@@ -1,0 +1,262 @@
+//! One node of `doctor`: asks it, and shows what it found.
+
+use std::cmp::Reverse;
+use std::fmt;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use redsync::node::{Expiry, Node, SqliteNode};
+use redsync::redis::{Examination, Finding, RedisNode, Severity};
+use redsync::{Builder, Error, NodeError, Redsync, Remedy};
+use serde_json::{Value, json};
+
+use crate::cli::Global;
+use crate::report::{Failure, Report, millis, remedy_name};
+use crate::store::local_store::{LocalStore, ON_A_LOCAL_DISK, network_file_system, on_a_network};
+use crate::store::nodes::{self, Nodes};
+use crate::text::duration::in_words;
+
+/// A node to check.
+pub(crate) enum Target {
+    Server(RedisNode),
+    /// A file on this machine.
+    Store {
+        name: String,
+        path: PathBuf,
+        redsync: Redsync,
+    },
+}
+
+impl Target {
+    /// Opens the nodes that all commands use, but connects to none.
+    pub(crate) fn all(given: &Global, report: &Report) -> Result<Vec<Self>, Failure> {
+        let (store, node) = match nodes::nodes(given)? {
+            Nodes::Urls(urls) => return urls.iter().map(|url| Self::open(url.trim())).collect(),
+            Nodes::Machine => LocalStore::of_this_machine(),
+            Nodes::User => {
+                let store = LocalStore::of_this_user(report)?;
+                let node = SqliteNode::new(&store.path);
+                (store, node)
+            }
+        };
+        let redsync = Redsync::new(node)?;
+        Ok(vec![Self::Store { name: store.to_string(), path: store.path, redsync }])
+    }
+
+    fn open(url: &str) -> Result<Self, Failure> {
+        nodes::refuse_memory(url)?;
+        // Refuses every URL that other commands refuse.
+        let redsync = Redsync::builder().urls([url]).build()?;
+        match SqliteNode::open(url) {
+            Ok(node) => Ok(Self::Store { name: node.to_string(), path: node.path().to_owned(), redsync }),
+            Err(_) => Ok(Self::Server(RedisNode::open(url).map_err(Error::from)?)),
+        }
+    }
+
+    /// Asks the node for at most [`LIMIT`].
+    pub(crate) async fn check(
+        self,
+        expiry: Expiry,
+        max_expiry: Option<Expiry>,
+        restart_guard: bool,
+    ) -> Checkup {
+        match self {
+            Self::Server(node) => {
+                let usual = || Expiry::new(Builder::DEFAULT_MAX_EXPIRY).ok().filter(|_| node.may_fail_over());
+                let examined = node.examine(expiry, max_expiry.or_else(usual), restart_guard);
+                let examined = tokio::time::timeout(LIMIT, examined).await;
+                match examined {
+                    Ok(Ok(examination)) => Checkup::of_server(node.to_string(), examination),
+                    Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
+                    Err(_) => {
+                        let message = format!("it stopped answering, and was given {LIMIT:?}");
+                        Checkup::failed(node.to_string(), Finding::new(Severity::Error, "timeout", message))
+                    }
+                }
+            }
+            Self::Store { name, path, redsync } => match take_a_lock(&redsync).await {
+                Ok(()) => Checkup::of_store(name, &path),
+                Err(error) => Checkup::failed(
+                    name,
+                    match error.nodes() {
+                        [NodeError::Failed { source, .. }] => source.clone().into(),
+                        _ => Finding::new(Severity::Error, "failed", error.to_string()),
+                    },
+                ),
+            },
+        }
+    }
+}
+
+/// Takes a lock of its own in a store, and releases it. A store may be read-only or full.
+async fn take_a_lock(redsync: &Redsync) -> Result<(), Error> {
+    redsync.check_nodes().await?;
+    let mutex = redsync.mutex(format!("redsync-doctor:{}", std::process::id())).renew(false);
+    match mutex.timeout_factor(nodes::LOCAL_TIMEOUT_FACTOR).try_lock().await? {
+        Some(guard) => guard.unlock().await,
+        None => Ok(()),
+    }
+}
+
+/// Longer than connecting may take, because the error then says why it failed.
+const LIMIT: Duration = Duration::from_secs(4);
+
+/// What is known about a node.
+pub(crate) struct Checkup {
+    pub(crate) node: String,
+    /// Two nodes with the same identity are the same store.
+    pub(crate) identity: String,
+    pub(crate) is_store: bool,
+    pub(crate) clock_ahead_micros: Option<i64>,
+    /// How long the node's votes do not count yet, because it restarted.
+    pub(crate) withheld_for: Option<Duration>,
+    /// The worst first.
+    findings: Vec<Finding>,
+    /// For the reader: version, uptime, ….
+    facts: Vec<String>,
+    /// The same for programs.
+    facts_in_json: Value,
+}
+
+impl Checkup {
+    fn of_server(node: String, examination: Examination) -> Self {
+        let Examination { server, run_id, uptime, round_trip, clock_ahead_micros, .. } = examination;
+        let round_trip = round_trip.as_secs_f64() * 1000.0;
+        let facts_in_json = json!({
+            "server": server,
+            "uptime_ms": uptime.map(millis),
+            "round_trip_ms": (round_trip * 1000.0).round() / 1000.0,
+            "clock_ahead_ms": clock_ahead_micros.map(|micros| micros / 1000),
+        });
+        let uptime = uptime.map(|uptime| format!("up {}", in_words(uptime)));
+        let facts = [server, uptime, Some(format!("{round_trip:.1} ms"))];
+        Self {
+            identity: run_id.unwrap_or_else(|| node.clone()),
+            node,
+            is_store: false,
+            clock_ahead_micros,
+            withheld_for: examination.withheld_for,
+            findings: examination.findings,
+            facts: facts.into_iter().flatten().collect(),
+            facts_in_json,
+        }
+    }
+
+    fn of_store(node: String, path: &Path) -> Self {
+        let file = fs::metadata(path).ok();
+        let mode = file.as_ref().map(|file| format!("{:04o}", file.mode() & 0o7777));
+        let disk = rustix::fs::statvfs(path).ok();
+        let free = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let facts = [mode.as_ref().map(|mode| format!("mode {mode}")), free.map(in_bytes)];
+        let is_full = free.is_some_and(|free| free < STORE_SIZE);
+        let full = is_full.then(|| {
+            let message = "its disk is almost full, so it may refuse new locks";
+            Finding::new(Severity::Warning, "disk_full", message)
+        });
+        let shared = network_file_system(path).map(|system| {
+            let message = format!("it {}", on_a_network(&system));
+            Finding::new(Severity::Warning, "network_disk", message).with_fix(ON_A_LOCAL_DISK)
+        });
+        Self {
+            identity: file.map_or_else(|| node.clone(), |file| format!("{}:{}", file.dev(), file.ino())),
+            node,
+            is_store: true,
+            clock_ahead_micros: None,
+            withheld_for: None,
+            findings: full.into_iter().chain(shared).collect(),
+            facts: facts.into_iter().flatten().collect(),
+            facts_in_json: json!({ "mode": mode, "free_bytes": free }),
+        }
+    }
+
+    fn failed(node: String, finding: Finding) -> Self {
+        Self {
+            identity: node.clone(),
+            node,
+            is_store: false,
+            clock_ahead_micros: None,
+            withheld_for: None,
+            findings: vec![finding],
+            facts: Vec::new(),
+            facts_in_json: json!({}),
+        }
+    }
+
+    pub(crate) fn add(&mut self, finding: Finding) {
+        self.findings.push(finding);
+        self.findings.sort_by_key(|finding| Reverse(finding.severity));
+    }
+
+    /// How bad the worst finding is.
+    pub(crate) fn severity(&self) -> Option<Severity> {
+        self.findings.first().map(|finding| finding.severity)
+    }
+
+    /// What a person has to change before the node can grant locks.
+    pub(crate) fn remedy(&self) -> Option<Remedy> {
+        self.findings.iter().find_map(|finding| finding.remedy)
+    }
+
+    /// True if the node grants locks that count, now or once `withheld_for` is over.
+    pub(crate) fn keeps_locks(&self) -> bool {
+        self.severity() < Some(Severity::Error)
+    }
+
+    pub(crate) fn in_json(&self) -> Value {
+        let mut object = self.facts_in_json.clone();
+        object["node"] = json!(self.node);
+        object["keeps_locks"] = json!(self.keeps_locks());
+        object["withheld_for_ms"] = json!(self.withheld_for.map(millis));
+        object["findings"] = self.findings.iter().map(finding_in_json).collect();
+        object
+    }
+}
+
+impl fmt::Display for Checkup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.node)?;
+        if !self.facts.is_empty() {
+            write!(f, " ({})", self.facts.join(", "))?;
+        }
+        if self.findings.is_empty() {
+            return f.write_str(": ok");
+        }
+        self.findings.iter().try_for_each(|finding| write!(f, "\n{}", finding_in_text(finding)))
+    }
+}
+
+pub(crate) fn finding_in_text(finding: &Finding) -> String {
+    let fix = finding.fix.as_ref().map(|fix| format!("\n    fix: {fix}")).unwrap_or_default();
+    format!("  {}: {}{fix}", name(finding.severity), finding.message)
+}
+
+pub(crate) fn finding_in_json(finding: &Finding) -> Value {
+    json!({
+        "severity": name(finding.severity),
+        "kind": finding.kind,
+        "message": finding.message,
+        "fix": finding.fix,
+        "remedy": finding.remedy.and_then(remedy_name),
+    })
+}
+
+const fn name(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Note => "note",
+        Severity::Warning => "warning",
+        Severity::Error => "error",
+    }
+}
+
+/// What a new store reserves on its disk, rounded up.
+const STORE_SIZE: u64 = 2_000_000;
+
+/// `812 MB free`, `12 GB free`.
+fn in_bytes(free: u64) -> String {
+    match free / 1_000_000 {
+        megabytes @ 0..10_000 => format!("{megabytes} MB free"),
+        megabytes => format!("{} GB free", megabytes / 1000),
+    }
+}

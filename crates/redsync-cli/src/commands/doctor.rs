@@ -1,0 +1,197 @@
+//! `doctor`: whether clients can take locks on the nodes, and what to change.
+
+use std::cmp::Reverse;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use redsync::node::Expiry;
+use redsync::redis::{Finding, Severity};
+use redsync::{Error, LockOptions, Remedy};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::cli::Global;
+use crate::commands::checkup::{Checkup, Target, finding_in_json, finding_in_text};
+use crate::exit::Exit;
+use crate::report::{Failure, Report};
+use crate::store::nodes;
+use crate::text::duration::in_words;
+
+pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
+    let targets = Target::all(given, report)?;
+    let restart_guard = nodes::restart_guard(given)?.unwrap_or(targets.len() > 1);
+    // The expiry of the next client is unknown. Assumes the default.
+    let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
+    let max_expiry = nodes::max_expiry(given)?.map(Expiry::new).transpose().map_err(Error::from)?;
+    let check = |(number, target): (usize, Target)| async move {
+        (number, target.check(expiry, max_expiry, restart_guard).await)
+    };
+    let checks: JoinSet<_> = targets.into_iter().enumerate().map(check).collect();
+    let mut checked = checks.join_all().await;
+    checked.sort_by_key(|(number, _)| *number);
+    let mut nodes: Vec<Checkup> = checked.into_iter().map(|(_, node)| node).collect();
+
+    let has_duplicates = find_duplicates(&mut nodes);
+    let mut own_clock = Vec::from_iter(compare_clocks(&mut nodes));
+    if nodes.iter().any(|node| !node.is_store) {
+        own_clock.extend(fast_slewing(&chrony_settings()));
+    }
+    let (exit, verdict) = if has_duplicates { refused() } else { verdict(&nodes) };
+    nodes.sort_by_key(|node| Reverse(node.severity()));
+    if report.json || !report.quiet || exit != Exit::Success {
+        let text = in_text(&nodes, &own_clock, &verdict, report.quiet);
+        report.result(text, || {
+            json!({
+                "can_lock": matches!(exit, Exit::Success | Exit::Failure),
+                "message": verdict,
+                "nodes": nodes.iter().map(Checkup::in_json).collect::<Value>(),
+                "findings": own_clock.iter().map(finding_in_json).collect::<Value>(),
+            })
+        })?;
+    }
+    Ok(exit)
+}
+
+/// With `quiet`, leaves out everything that is no warning.
+fn in_text(nodes: &[Checkup], own_clock: &[Finding], verdict: &str, quiet: bool) -> String {
+    let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
+    let mut blocks: Vec<String> = nodes.iter().filter(is_shown).map(ToString::to_string).collect();
+    if !quiet && !own_clock.is_empty() {
+        blocks.push("this machine".to_owned());
+        blocks.extend(own_clock.iter().map(finding_in_text));
+    }
+    blocks.push(verdict.to_owned());
+    blocks.join("\n")
+}
+
+/// Every other command refuses to work with such nodes.
+fn refused() -> (Exit, String) {
+    (Exit::Usage, "no lock can be taken: a server is listed twice".to_owned())
+}
+
+/// Returns the exit code, and whether clients can take locks.
+fn verdict(nodes: &[Checkup]) -> (Exit, String) {
+    let (total, majority) = (nodes.len(), nodes.len() / 2 + 1);
+    let able: Vec<&Checkup> = nodes.iter().filter(|node| node.keeps_locks()).collect();
+    let count = match total {
+        1 if nodes.iter().all(|node| node.is_store) => {
+            "the store can keep locks, for this machine only".to_owned()
+        }
+        1 => "the node can keep locks".to_owned(),
+        _ => format!("{} of {total} nodes can keep locks; a majority is {majority}", able.len()),
+    };
+    let mut waits: Vec<Duration> = able.iter().map(|node| node.withheld_for.unwrap_or_default()).collect();
+    waits.sort_unstable();
+    // The votes of a majority count after the longest wait among its nodes.
+    match waits.get(majority - 1).copied() {
+        None if total == 1 => (Exit::needing(remedy(nodes)), "no lock can be taken".to_owned()),
+        None => (Exit::needing(remedy(nodes)), format!("no lock can be taken: {count}")),
+        Some(Duration::ZERO) => {
+            let is_fine = nodes.iter().all(|node| node.severity() < Some(Severity::Warning));
+            (if is_fine { Exit::Success } else { Exit::Failure }, count)
+        }
+        Some(wait) => {
+            let wait = in_words(wait);
+            (Exit::NoQuorum, format!("no lock can be taken for another {wait}: nodes have restarted"))
+        }
+    }
+}
+
+/// What a person has to change first, if the nodes that need no change are no majority.
+fn remedy(nodes: &[Checkup]) -> Option<Remedy> {
+    let remedies: Vec<Remedy> = nodes.iter().filter_map(Checkup::remedy).collect();
+    let count = |remedy: &Remedy| remedies.iter().filter(|other| *other == remedy).count();
+    // Among equally frequent ones, the last wins: without access, the client sees nothing else.
+    let most = [Remedy::Store, Remedy::Node, Remedy::Access].into_iter().max_by_key(count);
+    most.filter(|_| nodes.len() - remedies.len() < nodes.len() / 2 + 1)
+}
+
+/// Adds an error to each node that is the same server as an earlier one. Returns true if there are any.
+fn find_duplicates(nodes: &mut [Checkup]) -> bool {
+    let mut has_duplicates = false;
+    for at in 1..nodes.len() {
+        let (earlier, later) = nodes.split_at_mut(at);
+        let node = &mut later[0];
+        if let Some(other) = earlier.iter().find(|other| other.identity == node.identity) {
+            let message = format!("it is the same server as {}, so redsync takes no locks", other.node);
+            node.add(Finding::new(Severity::Error, "duplicate", message).with_fix("list each server once"));
+            has_duplicates = true;
+        }
+    }
+    has_duplicates
+}
+
+/// Adds a warning to each node whose clock differs from this machine's. If the nodes agree with each other, returns a
+/// finding about this machine instead.
+fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
+    // Fences need clocks that are right to the second.
+    const TOLERANCE: i64 = 1_000_000;
+    const FIX: &str = "synchronise the clocks (NTP)";
+    let difference = |ahead: i64| in_words(Duration::from_micros(ahead.unsigned_abs()));
+    let clocks: Vec<i64> = nodes.iter().filter_map(|node| node.clock_ahead_micros).collect();
+    let (first, last) = (*clocks.iter().min()?, *clocks.iter().max()?);
+    let is_off = |ahead: i64| ahead.saturating_abs() > TOLERANCE;
+    if clocks.len() > 1 && is_off(first) && is_off(last) && last.saturating_sub(first) <= TOLERANCE {
+        let side = if first > 0 { "behind" } else { "ahead of" };
+        let message = format!(
+            "its clock is {} {side} all nodes: locks work, but `status` shows wrong times",
+            difference(first)
+        );
+        return Some(Finding::new(Severity::Note, "clock", message).with_fix(FIX));
+    }
+    for node in nodes {
+        let Some(ahead) = node.clock_ahead_micros.filter(|ahead| is_off(*ahead)) else { continue };
+        let (side, effect) = match ahead {
+            0.. => ("ahead", "last longer"),
+            _ => ("behind", "end early"),
+        };
+        let message = format!(
+            "its clock is {} {side} of this machine's: when it is corrected, locks {effect}",
+            difference(ahead)
+        );
+        node.add(Finding::new(Severity::Warning, "clock", message).with_fix(FIX));
+    }
+    None
+}
+
+/// Returns chrony's settings on this machine. Empty without chrony.
+fn chrony_settings() -> String {
+    let more = fs::read_dir("/etc/chrony/conf.d").into_iter().flatten().flatten().map(|file| file.path());
+    let files = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"].map(PathBuf::from).into_iter().chain(more);
+    files.filter_map(|file| fs::read_to_string(file).ok()).collect::<Vec<_>>().join("\n")
+}
+
+/// Finds that chrony may correct this machine's clock faster than leases allow for.
+fn fast_slewing(settings: &str) -> Option<Finding> {
+    // The drift allowance is 1 %. The clocks of a client and a node may be off in opposite directions.
+    const MOST: f64 = 5_000.0;
+    const USUAL: f64 = 83_333.0;
+    let lines = settings.lines().map(str::trim).filter(|line| !line.is_empty());
+    let mut lines = lines.filter(|line| !line.starts_with(['#', '!', ';', '%'])).peekable();
+    lines.peek()?;
+    let mut rates = lines.filter_map(|line| {
+        let (name, rate) = line.split_once(char::is_whitespace)?;
+        name.eq_ignore_ascii_case("maxslewrate").then(|| rate.trim().parse().ok())?
+    });
+    let rate: f64 = rates.next_back().unwrap_or(USUAL);
+    let message = format!(
+        "chrony may correct its clock by {:.1} %, and locks allow for 1 %: a lock may end too late here",
+        rate / 10_000.0
+    );
+    (rate > MOST).then(|| Finding::new(Severity::Note, "slewing", message).with_fix("set maxslewrate 4000"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chrony_may_correct_a_clock_too_fast_unless_it_is_told_otherwise() {
+        let is_fast = |settings: &str| fast_slewing(settings).is_some();
+        assert!(!is_fast("") && !is_fast("# no chrony here\n"));
+        assert!(is_fast("pool ntp.example iburst\n# maxslewrate 4000\n"));
+        assert!(is_fast("maxslewrate 83333.333"));
+        assert!(!is_fast("pool ntp.example iburst\n  MaxSlewRate  4000 \n"));
+    }
+}

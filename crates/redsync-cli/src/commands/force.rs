@@ -1,0 +1,115 @@
+//! `unlock --force`: takes a lock from its holder.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+
+use redsync::inspect::{Holder, Inspection, LockState};
+use redsync::{Lease, Token};
+use serde_json::json;
+
+use crate::cli::UnlockArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report};
+use crate::show::fence::FenceState;
+use crate::show::held;
+use crate::show::queue::Queue;
+use crate::show::slots::refuse_semaphore;
+use crate::store::nodes::Fleet;
+
+pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) -> Result<Exit, Failure> {
+    let name = args.lease.as_str();
+    if name.parse::<Lease>().is_ok() {
+        return Err(Failure::usage(
+            "--force takes a lock's name, but this is a lease; release it with `redsync unlock LEASE`, without --force",
+        ));
+    }
+    refuse_semaphore(fleet, name).await?;
+    let inspection = fleet.redsync.inspect(name).await?;
+    let holder = holder_of(fleet, name, &inspection)?;
+    if !args.yes {
+        let (held, fence, queue) =
+            (held::in_words_of(&holder), FenceState::of(&inspection), Queue::of(&inspection));
+        confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
+    }
+    let mutex = fleet.mutex(name, redsync::LockOptions::DEFAULT_EXPIRY).barging(args.release.barging);
+    // Takes the lock only from the holder that redsync has shown.
+    let stale_from = mutex.force_unlock(&holder).await?;
+    let next = fleet.redsync.inspect(name).await.ok().and_then(|inspection| inspection.holder());
+    let is_read = holder.token() == Token::READERS;
+    let next = next.filter(|next| is_read || next.token() != holder.token());
+    let fence = match stale_from {
+        Some(fence) => format!("writes with a fence below {fence} are stale"),
+        None => {
+            "the lock has no fence, so a resource cannot detect late writes of the former holder".to_owned()
+        }
+    };
+    let text = format!(
+        "lock {name:?} was taken from {holder} and is now {}\n  {}\n  {fence}",
+        match &next {
+            Some(next) if next.token() == holder.token() => "held by readers that came later".to_owned(),
+            Some(next) => held::in_few_words(next),
+            None => "free".to_owned(),
+        },
+        notice_to_former_holder(&holder),
+    );
+    report.result(text, || {
+        let mut object = json!({ "name": name, "outcome": "forced" });
+        held::add_to(&mut object, Some(&holder));
+        object["stale_below"] = json!(stale_from);
+        object["next"] = json!(next.as_ref().map(Holder::token));
+        object["next_owner"] = json!(next.as_ref().and_then(Holder::owner));
+        object
+    })?;
+    Ok(Exit::Success)
+}
+
+/// The holder of the lock, or why there is none.
+pub(crate) fn holder_of(fleet: &Fleet, name: &str, inspection: &Inspection) -> Result<Holder, Failure> {
+    match inspection.state() {
+        LockState::Held(holder) => Ok(holder),
+        LockState::Free => {
+            let message = format!("lock {name:?} is free; there is nothing to release");
+            Err(fleet.asked(Failure::new(Exit::Failure, "not_held", message)))
+        }
+        LockState::Unknown => {
+            let errors = inspection.nodes().iter().filter_map(|node| node.answer.as_ref().err());
+            let reasons: Vec<String> = errors.map(ToString::to_string).collect();
+            let message = format!("cannot tell who holds lock {name:?}: {}", reasons.join("; "));
+            Err(Failure::new(Exit::needing(inspection.remedy()), "no_quorum", message))
+        }
+        _ => {
+            let message = format!(
+                "no client holds lock {name:?} on a majority of nodes; leftover leases expire by themselves \
+                 (`redsync status` shows them; delete a key without an expiry by hand)"
+            );
+            Err(Failure::new(Exit::Failure, "contended", message))
+        }
+    }
+}
+
+/// When the former holder notices that it has lost the lock.
+fn notice_to_former_holder(holder: &Holder) -> &'static str {
+    match holder.renews() {
+        Some(true) => "the former holder works on until its next renewal, for at most a third of its expiry",
+        Some(false) => {
+            "the former holder does not renew, so it does not notice: make sure that its work has ended"
+        }
+        None => "the former holder may not notice: make sure that its work has ended",
+    }
+}
+
+/// Asks for confirmation at a terminal. Fails without one.
+fn confirm(name: &str, who: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(Failure::usage(format!("{who}; to take the lock, add --yes or run this at a terminal")));
+    }
+    let mut stderr = io::stderr().lock();
+    let asked = write!(stderr, "{who}\nTake {name:?} from its holder, which may still be working? [y/N] ");
+    asked.and_then(|()| stderr.flush()).map_err(|error| Failure::system("cannot ask", &error))?;
+    let mut answer = String::new();
+    let read = io::stdin().lock().read_line(&mut answer);
+    read.map_err(|error| Failure::system("cannot read the answer", &error))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(Exit::Failure, "refused", format!("lock {name:?} stays with its holder"))),
+    }
+}

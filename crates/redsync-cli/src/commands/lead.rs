@@ -1,0 +1,186 @@
+//! `lead`: keeps a command running while this client leads.
+
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use redsync::{Guard, Guards};
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use crate::acquire::{Keeping, acquire};
+use crate::cli::{LeadArgs, OnLost};
+use crate::commands::run::{Ended, exit, release, run_under, watcher};
+use crate::exit::Exit;
+use crate::process::ending::EndResult;
+use crate::process::orphans::Orphans;
+use crate::process::run_lock::{MaxHold, RunLock};
+use crate::process::signals::Signals;
+use crate::process::terminal::restore_signal_mask;
+use crate::report::{Failure, Report};
+use crate::store::nodes::Fleet;
+use crate::text::duration::in_words;
+
+/// Campaigns and runs the command, again and again. See `docs/decisions/0024-a-leader-whose-command-ends.md`.
+pub(crate) async fn lead(
+    fleet: &Fleet,
+    args: &LeadArgs,
+    orphans: &Orphans,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    args.check()?;
+    let run = &args.run;
+    let mut pause = Pause::default();
+    loop {
+        let guard = match campaign(fleet, args, signals, report).await {
+            // An outage of the nodes ends no candidate.
+            Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
+                report.failure(&failure);
+                wait(Pause::SHORTEST, signals).await?;
+                continue;
+            }
+            guard => guard?,
+        };
+        let term = guard.lease().fence().map(|term| format!(" in term {term}")).unwrap_or_default();
+        report.note("leads", &format!("this candidate leads {:?}{term}", run.name));
+        restore_signal_mask();
+        let began = Instant::now();
+        let guards = Guards::from(guard);
+        let mut held = RunLock::new(&guards, watcher(run, report), run, report);
+        // The next leader's command must not run beside what this one has left.
+        held.ends_rest = true;
+        let ended = run_under(held, run, &[], orphans, signals).await;
+        // redsync releases the lock only after the command has ended, or has not started.
+        let lost = guards.lost();
+        let released = release(guards, run, &ended).await;
+        let ended = match ended {
+            // Before the command started, as on a machine that slept.
+            Err(failure) if failure.exit == Exit::Lost && !args.once => {
+                report.failure(&failure);
+                continue;
+            }
+            ended => ended?,
+        };
+        let next = if args.once || signals.ask_to_end() { Next::End } else { Next::after(&ended) };
+        let exit = exit(lost, run, ended, released, report).await?;
+        match next {
+            Next::End => return Ok(exit),
+            Next::Campaign => {}
+            Next::Pause(status) => {
+                let pause = pause.after(began.elapsed());
+                let message = format!(
+                    "the command has ended ({status}), so the next candidate leads {:?}; this one campaigns \
+                     again in {}",
+                    run.name,
+                    in_words(pause)
+                );
+                report.note("ended", &message);
+                wait(pause, signals).await?;
+            }
+        }
+    }
+}
+
+/// Waits until this candidate leads.
+async fn campaign(
+    fleet: &Fleet,
+    args: &LeadArgs,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Guard, Failure> {
+    let run = &args.run;
+    let keeping = Keeping::Renewed { at_least: None, at_most: run.max_hold };
+    // A candidate may wait for months. That is no news for a log.
+    acquire(fleet, &run.name, &run.acquire, keeping, signals, &report.to_people()).await
+}
+
+async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
+    signals
+        .or_signal(async {
+            sleep(pause).await;
+            Ok(())
+        })
+        .await
+}
+
+impl LeadArgs {
+    /// Refuses options of `run` under which two commands could run at the same time, or leaders had no term.
+    fn check(&self) -> Result<(), Failure> {
+        if self.run.on_lost == OnLost::Warn {
+            return Err(Failure::usage("--on-lost warn is for `run`: a former leader's command must end"));
+        }
+        if self.run.acquire.no_fence {
+            return Err(Failure::usage("--no-fence is for `run`: the fence is the leader's term"));
+        }
+        if self.run.acquire.shared {
+            return Err(Failure::usage("--shared is for `run`: there is one leader"));
+        }
+        if !self.run.and.is_empty() {
+            return Err(Failure::usage("--and is for `run`; a candidate campaigns for one leadership"));
+        }
+        if self.run.slots.is_some() {
+            return Err(Failure::usage("--slots is for `run`; a candidate campaigns for one leadership"));
+        }
+        if self.run.at_least.is_some() {
+            return Err(Failure::usage("--at-least is for `run`: the next candidate leads at once"));
+        }
+        MaxHold::check(&self.run)
+    }
+}
+
+/// What a candidate does after its command has ended.
+enum Next {
+    End,
+    /// The leadership was lost, so another candidate may have it.
+    Campaign,
+    /// The command ended by itself.
+    Pause(ExitStatus),
+}
+
+impl Next {
+    fn after(ended: &Ended) -> Self {
+        match ended {
+            // A second command must not start beside the first.
+            Ended::ByRedsync(ending) if matches!(ending.result, EndResult::StillRuns(_)) => Self::End,
+            Ended::ByRedsync(_) => Self::Campaign,
+            // The terminal was closed.
+            Ended::ByItself(status) | Ended::WithoutLock(status) if is_hang_up(*status) => Self::End,
+            Ended::ByItself(status) | Ended::WithoutLock(status) => Self::Pause(*status),
+        }
+    }
+}
+
+fn is_hang_up(status: ExitStatus) -> bool {
+    std::os::unix::process::ExitStatusExt::signal(&status) == Some(Signal::HUP.as_raw())
+}
+
+/// The pause before a candidate whose command has ended campaigns again. It doubles while commands end early.
+#[derive(Default)]
+struct Pause(Duration);
+
+impl Pause {
+    const SHORTEST: Duration = Duration::from_secs(1);
+    const LONGEST: Duration = Duration::from_secs(60);
+
+    /// The next pause, after a command that ran for `ran`.
+    fn after(&mut self, ran: Duration) -> Duration {
+        self.0 = match ran < Self::LONGEST {
+            true => (self.0 * 2).clamp(Self::SHORTEST, Self::LONGEST),
+            false => Self::SHORTEST,
+        };
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_always_ends_early_runs_once_a_minute_in_the_end() {
+        let mut pause = Pause::default();
+        let pauses: Vec<u64> = (0..8).map(|_| pause.after(Duration::ZERO).as_secs()).collect();
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(pause.after(Duration::from_secs(60)).as_secs(), 1);
+    }
+}

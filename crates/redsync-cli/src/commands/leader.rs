@@ -1,0 +1,59 @@
+//! `leader`: who leads, as one line or as a line for each change.
+
+use redsync::inspect::LeaderState;
+use serde_json::{Value, json};
+
+use crate::cli::LeaderArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report};
+use crate::store::nodes::Fleet;
+
+pub(crate) async fn leader(fleet: &Fleet, args: &LeaderArgs, report: &Report) -> Result<Exit, Failure> {
+    let name = &args.name;
+    let mut observer = fleet.redsync.election(name).observe();
+    loop {
+        let state = observer.next().await?;
+        let label = if let LeaderState::Led(leader) = &state { leader.to_string() } else { String::new() };
+        // In a script, `$(redsync leader NAME)` is then empty.
+        if args.watch || report.json || !label.is_empty() {
+            report.result(label, || in_json(name, &state))?;
+        }
+        if args.watch {
+            continue;
+        }
+        return Ok(match state {
+            LeaderState::Led(_) => Exit::Success,
+            LeaderState::Vacant => {
+                report.note("vacant", &format!("no candidate leads {name:?}"));
+                Exit::Failure
+            }
+            _ => {
+                let inspection = fleet.redsync.inspect(name).await?;
+                let failures = inspection.nodes().iter().filter_map(|node| node.answer.as_ref().err());
+                let reasons: Vec<String> = failures.map(ToString::to_string).collect();
+                let why = match reasons.is_empty() {
+                    true => "`redsync status` shows each node's answer".to_owned(),
+                    false => reasons.join("; "),
+                };
+                report.note("unknown", &format!("it is not clear who leads {name:?}: {why}"));
+                Exit::needing(inspection.remedy())
+            }
+        });
+    }
+}
+
+/// `leader`, `term` and `token` are null if no candidate leads, or if that is unknown.
+fn in_json(name: &str, state: &LeaderState) -> Value {
+    let (word, leader) = match state {
+        LeaderState::Led(leader) => ("led", Some(leader)),
+        LeaderState::Vacant => ("vacant", None),
+        _ => ("unknown", None),
+    };
+    json!({
+        "name": name,
+        "state": word,
+        "leader": leader.map(|leader| &leader.label),
+        "term": leader.map(|leader| leader.term),
+        "token": leader.map(|leader| &leader.token),
+    })
+}

@@ -1,0 +1,138 @@
+//! `lock`, `extend` and `unlock`: a line of text, the lease, stands for the holder.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+use redsync::{Error, Guard, Lease};
+use rustix::fs::{OFlags, fcntl_getfl};
+use serde_json::{Map, Value, json};
+
+use crate::acquire::{Keeping, acquire};
+use crate::cli::{ExtendArgs, Global, LockArgs, UnlockArgs};
+use crate::exit::Exit;
+use crate::process::signals::Signals;
+use crate::report::{Failure, Report, millis};
+use crate::store::nodes::{self, Fleet};
+use crate::store::origin::Origin;
+use crate::text::lease_text::read;
+
+pub(crate) async fn lock(
+    fleet: &Fleet,
+    args: &LockArgs,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    refuse_closed_stdout()?;
+    let guard = acquire(fleet, &args.name, &args.acquire, Keeping::UntilExpiry, signals, report).await?;
+    // Printed first, because the lock cannot be released without this line.
+    let lease = guard.lease();
+    if let Err(failure) = report.result(&lease, || Value::Object(description(&guard, &lease))) {
+        let _ = guard.unlock().await;
+        return Err(failure);
+    }
+    let _ = guard.into_lease();
+    Ok(Exit::Success)
+}
+
+pub(crate) async fn extend(
+    fleet: &Fleet,
+    given: &Global,
+    args: &ExtendArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    let lease = read(&args.lease)?;
+    let own_store = nodes::own_store(given, &lease, report);
+    let fleet = own_store.as_ref().unwrap_or(fleet);
+    let mutex = fleet.mutex(lease.name().as_str(), args.expiry.unwrap_or(lease.expiry()));
+    let mutex = if lease.token().is_shared() { mutex.shared() } else { mutex };
+    let guard = mutex.adopt(&lease).await.map_err(|error| not_there(error, &lease, fleet))?;
+    let lease = guard.lease();
+    let mut description = description(&guard, &lease);
+    // Keeps the lock even if redsync cannot print the line, because the caller still has the old lease.
+    let _ = guard.into_lease();
+    description.insert("outcome".into(), json!("extended"));
+    report.result(&lease, || Value::Object(description))?;
+    Ok(Exit::Success)
+}
+
+pub(crate) async fn unlock(
+    fleet: &Fleet,
+    given: &Global,
+    args: &UnlockArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    let is_lease = ["", "-"].contains(&args.lease.trim()) || args.lease.contains("redsync:");
+    let lease = read(&args.lease).map_err(|failure| match is_lease {
+        true => failure,
+        false => failure.with("; to end a lock by its name, write `redsync unlock --force NAME`"),
+    })?;
+    let own_store = nodes::own_store(given, &lease, report);
+    let fleet = own_store.as_ref().unwrap_or(fleet);
+    // The expiry limits the time for each node's answer and for the release as a whole.
+    let mutex = fleet.mutex(lease.name().as_str(), lease.expiry()).barging(args.release.barging);
+    mutex.release(&lease).await.map_err(|error| not_there(error, &lease, fleet))?;
+    if report.json {
+        report.result("", || json!({ "name": lease.name().as_str(), "outcome": "released" }))?;
+    }
+    Ok(Exit::Success)
+}
+
+fn description(guard: &Guard, lease: &Lease) -> Map<String, Value> {
+    let members = [
+        ("lease", json!(lease.to_string())),
+        ("name", json!(lease.name().as_str())),
+        ("token", json!(lease.token().as_str())),
+        ("fence", json!(lease.fence())),
+        ("expiry_ms", millis(lease.expiry())),
+        ("valid_for_ms", millis(guard.remaining())),
+    ];
+    members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+/// Fails if stdout was closed at the start. The lease would be lost, and the lock would stay taken until it
+/// expires.
+///
+/// The Rust runtime replaces a closed stdout by `/dev/null`, opened for reading and writing. A shell's `>
+/// /dev/null` opens it only for writing, and `lock` allows that: scripts thereby hold a lock until it
+/// expires.
+fn refuse_closed_stdout() -> Result<(), Failure> {
+    let stdout = io::stdout();
+    let is_null = || {
+        let null = fs::metadata("/dev/null")?;
+        let device = File::from(stdout.as_fd().try_clone_to_owned()?).metadata()?;
+        io::Result::Ok(device.file_type().is_char_device() && device.rdev() == null.rdev())
+    };
+    let is_read = fcntl_getfl(&stdout).is_ok_and(|flags| flags.contains(OFlags::RDWR));
+    if is_read && is_null().unwrap_or(false) {
+        return Err(Failure::new(
+            Exit::Failure,
+            "output",
+            "stdout is closed, so the lease would be lost; redsync did not take the lock (to discard the lease and hold \
+             the lock until it expires, write `> /dev/null`)",
+        ));
+    }
+    Ok(())
+}
+
+/// The failure to extend or release `lease`. Names the nodes that redsync asked if that explains it.
+fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
+    let (Error::AlreadyExpired { operation, .. } | Error::Taken { operation, .. }) = &error else {
+        return error.into();
+    };
+    let origin = Origin::in_token(lease.token().as_str());
+    if origin.is_none_or(|origin| origin == fleet.origin()) {
+        return fleet.asked(error.into());
+    }
+    let message = format!(
+        "cannot {operation} lock {:?}: its lease is not on {}; it is from other nodes, or these had other addresses then: use \
+         the --node, --machine or REDSYNC_NODES of its `redsync lock`",
+        lease.name(),
+        fleet.place()
+    );
+    Failure::from(error)
+        .saying(message)
+        .fact("asked", json!(fleet.addresses()))
+        .fact("from_other_nodes", json!(true))
+}

@@ -1,0 +1,172 @@
+//! `ls`: the held locks, with their holders and waiters.
+
+use redsync::inspect::{Holder, ListedLock, Listing, LockState, Search};
+use serde_json::{Value, json};
+
+use crate::cli::LsArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report, node_json, print};
+use crate::show::held;
+use crate::show::moment::{elapsed, now_in_millis};
+use crate::store::nodes::Fleet;
+use crate::text::names;
+
+pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<Exit, Failure> {
+    let search = match &args.pattern {
+        Some(pattern) => Search::matching(pattern).map_err(redsync::Error::from)?,
+        None => Search::everything(),
+    };
+    let search = if args.all { search.and_others() } else { search };
+    let listing = fleet.redsync.list(&search).await?;
+    let has_quorum = listing.failures.len() < fleet.size().div_ceil(2);
+    if report.json {
+        print(&in_json(search.pattern.as_str(), fleet.addresses(), &listing))?;
+    } else {
+        let mut lines = held_in_text(&listing);
+        if report.verbose {
+            lines.extend(others_in_text(&listing));
+        }
+        if !lines.is_empty() {
+            report.result(lines.join("\n"), || Value::Null)?;
+        }
+        let none = match &args.pattern {
+            Some(_) => "no held lock matches",
+            None => "no lock is held",
+        };
+        let none =
+            (lines.is_empty() && has_quorum).then(|| format!("{none}; redsync asked {}", fleet.place()));
+        report_summary(&listing, none.as_deref(), report);
+    }
+    if has_quorum {
+        return Ok(Exit::Success);
+    }
+    Ok(Exit::needing(listing.remedy()))
+}
+
+/// Reports what concerns the whole list. `none` is the message for an empty list.
+fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
+    for error in &listing.failures {
+        report.warning("node_failed", &error.to_string());
+    }
+    if listing.is_cut {
+        let most = Listing::MOST;
+        report.warning(
+            "cut",
+            &format!("the list is incomplete: more than {most} locks match; use a narrower pattern"),
+        );
+    }
+    let unclear = listing.locks.len() - listing.held().count();
+    if unclear > 0 && !report.verbose {
+        let names = if unclear == 1 { "1 name has" } else { &format!("{unclear} names have") };
+        report.note("unclear", &format!("{names} leases on a minority of nodes only; -v shows them"));
+    } else if let Some(none) = none {
+        report.note("none", none);
+    }
+}
+
+/// One line for each held lock, in columns that explain themselves.
+fn held_in_text(listing: &Listing) -> Vec<String> {
+    let now = now_in_millis();
+    let rows: Vec<[String; 6]> = listing.held().map(|(lock, holder)| row(lock, holder, now)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let widths: [usize; 6] = std::array::from_fn(width);
+    let line = |row: &[String; 6]| {
+        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
+    let [fence, waiters] = match purpose(lock) {
+        Some(purpose) => [purpose.to_owned(), String::new()],
+        None => [
+            lock.fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}")),
+            match lock.waiting {
+                0 => "no waiters".to_owned(),
+                1 => "1 waiter".to_owned(),
+                waiting => format!("{waiting} waiters"),
+            },
+        ],
+    };
+    [
+        names::shown(lock.name.as_str()),
+        held::who(holder),
+        holder.since().map_or_else(
+            || "unknown age".to_owned(),
+            |since| format!("requested {} ago", elapsed(since, now)),
+        ),
+        held::left_in_words(holder),
+        fence,
+        waiters,
+    ]
+}
+
+/// What a lease is for that redsync keeps beside a lock. `None` for a lock.
+fn purpose(lock: &ListedLock) -> Option<&'static str> {
+    if lock.fence.is_some() || lock.waiting > 0 {
+        return None;
+    }
+    let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    let mut parts = lock.name.as_str().rsplit(':');
+    match (parts.next()?, parts.next()?, parts.next()) {
+        ("called", period, Some("done")) if is_number(period) => Some("marks a call of a job"),
+        (time, period, Some("done")) if is_number(time) && is_number(period) => Some("marks a run of a job"),
+        (hash, "asked", Some(_)) if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+            Some("asks to release the lock")
+        }
+        _ => None,
+    }
+}
+
+/// The locks that no client holds on a majority of nodes.
+fn others_in_text(listing: &Listing) -> impl Iterator<Item = String> {
+    let others = listing.locks.iter().filter(|lock| !matches!(lock.state, LockState::Held(_)));
+    others.map(|lock| {
+        let mut holders: Vec<String> = lock.holders.iter().map(ToString::to_string).collect();
+        // Sorted, because nodes answer in any order.
+        holders.sort();
+        let name = names::shown(lock.name.as_str());
+        format!("{name}  {}: {}", state(&lock.state), holders.join(", "))
+    })
+}
+
+/// `partial` means that the lock is free on a majority of nodes, but not on all.
+fn state(state: &LockState) -> &'static str {
+    match state {
+        LockState::Held(_) => "held",
+        LockState::Free => "partial",
+        LockState::Unknown => "unknown",
+        _ => "contended",
+    }
+}
+
+/// Formats each lock separately, because one value for up to 100,000 locks would take several times the
+/// memory.
+fn in_json(pattern: &str, asked: &[String], listing: &Listing) -> String {
+    let failed: Vec<Value> = listing.failures.iter().map(node_json).collect();
+    let (pattern, asked, failed) = (json!(pattern), json!(asked), json!(failed));
+    let is_complete = !listing.is_cut;
+    let mut text = format!(
+        "{{\"pattern\":{pattern},\"asked\":{asked},\"complete\":{is_complete},\"failed\":{failed},\"locks\":["
+    );
+    for (number, lock) in listing.locks.iter().enumerate() {
+        let separator = if number > 0 { "," } else { "" };
+        text.push_str(&format!("{separator}{}", lock_in_json(lock)));
+    }
+    text.push_str("]}\n");
+    text
+}
+
+fn lock_in_json(lock: &ListedLock) -> Value {
+    let mut object = json!({ "name": lock.name.as_str(), "state": state(&lock.state) });
+    let holder = match &lock.state {
+        LockState::Held(holder) => Some(holder),
+        _ => None,
+    };
+    held::add_to(&mut object, holder);
+    object["holders"] = lock.holders.iter().map(|holder| json!(holder.token())).collect();
+    object["fence"] = json!(lock.fence);
+    object["waiting"] = json!(lock.waiting);
+    object
+}

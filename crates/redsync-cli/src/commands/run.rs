@@ -1,0 +1,305 @@
+//! `run`: runs a command while the client holds the lock.
+
+use std::future::{Future, pending, poll_fn};
+use std::pin::{Pin, pin};
+use std::process::ExitStatus;
+use std::task::Poll;
+
+use redsync::{Error, ErrorKind, Guards, LockName, LostSignals, NodeError};
+
+use crate::acquire::{Keeping, acquire, acquire_all, acquire_slots};
+use crate::cli::{OnLost, RunArgs};
+use crate::exit::Exit;
+use crate::process::child::Child;
+use crate::process::ending::{EndResult, Ending, end};
+use crate::process::job::{Action, Job};
+use crate::process::orphans::Orphans;
+use crate::process::run_lock::{MaxHold, RunLock, cause, until_left};
+use crate::process::signals::{JobSignals, Signals};
+use crate::process::watch::Watcher;
+use crate::report::{Failure, Report};
+use crate::store::nodes::Fleet;
+
+pub(crate) async fn run(
+    fleet: &Fleet,
+    args: &RunArgs,
+    orphans: &Orphans,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    MaxHold::check(args)?;
+    if args.acquire.shared && !args.and.is_empty() {
+        return Err(Failure::usage("--shared takes one lock; it cannot be used with --and"));
+    }
+    let (guards, watcher) = lock(fleet, args, signals, report).await?;
+    let held = RunLock::new(&guards, watcher, args, report);
+    let ended = run_under(held, args, &[], orphans, signals).await;
+    // redsync releases the locks only after the command has ended, or has not started.
+    let lost = guards.lost();
+    let released = match &ended {
+        // The command has not run, so another machine may run it at once.
+        Err(_) if args.at_least.is_some() => release_at_once(fleet, guards).await,
+        _ => release(guards, args, &ended).await,
+    };
+    exit(lost, args, ended?, released, report).await
+}
+
+/// Releases the locks although `--at-least` would keep them closed.
+async fn release_at_once(fleet: &Fleet, guards: Guards) -> Result<(), Error> {
+    let mut released = Ok(());
+    for lease in guards.into_leases() {
+        released = released.and(fleet.redsync.mutex(lease.name()).release(&lease).await);
+    }
+    released
+}
+
+/// Releases the locks after their command has ended.
+pub(crate) async fn release(
+    guards: Guards,
+    args: &RunArgs,
+    ended: &Result<Ended, Failure>,
+) -> Result<(), Error> {
+    match ended {
+        // Requests of the command may still be under way. The lock delay is for them.
+        Ok(Ended::ByRedsync(_)) if args.acquire.lock_delay.is_some_and(|delay| !delay.is_zero()) => {
+            drop(guards.into_leases());
+            Ok(())
+        }
+        _ => guards.unlock().await,
+    }
+}
+
+/// Runs the command while the client holds the locks, with `variables` in its environment.
+pub(crate) async fn run_under(
+    mut held: RunLock<'_>,
+    args: &RunArgs,
+    variables: &[(&str, String)],
+    orphans: &Orphans,
+    signals: &mut Signals,
+) -> Result<Ended, Failure> {
+    let job_signals = JobSignals::listen()?;
+    if !held.expect_command() {
+        // It ended while redsync waited for the lock.
+        held.watcher = watcher(args, held.report);
+        held.expect_command();
+    }
+    match Child::spawn(args, held.guards, variables, held.report) {
+        Ok(child) => {
+            orphans.exclude(child.group.leader);
+            held.watcher.watch(child.group);
+            held.send_deadline();
+            let job = Job::new(child.group, job_signals, *held.report);
+            let ended = supervise(child, job, &held, signals).await;
+            if ended.is_ok() {
+                held.watcher.dismiss();
+            }
+            ended
+        }
+        Err(failure) => {
+            held.watcher.dismiss();
+            Err(failure)
+        }
+    }
+}
+
+/// Returns how redsync ends after its command has ended and the locks were released.
+pub(crate) async fn exit(
+    lost: LostSignals,
+    args: &RunArgs,
+    ended: Ended,
+    released: Result<(), Error>,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    match (ended, released) {
+        (Ended::ByRedsync(ending), _) => {
+            // redsync writes this line last, so a blocked terminal delays neither the command's end nor the
+            // release.
+            report.warning("lost", &ending.last_line(&lost.await));
+            Ok(Exit::Lost)
+        }
+        (Ended::WithoutLock(status), _) => Ok(exit_without_lock(status)),
+        (Ended::ByItself(status), Ok(())) => Ok(Exit::Command(status)),
+        (Ended::ByItself(status), Err(error)) if is_certain(&error) => {
+            let why = match &error {
+                Error::Lost(lost) => cause(lost),
+                error => error.to_string(),
+            };
+            let name = error.name().map_or(&*args.name, LockName::as_str);
+            report.warning("lost", &format!("lock {name:?} was lost while the command ran: {why}"));
+            Ok(match args.on_lost {
+                OnLost::Terminate => Exit::Lost,
+                OnLost::Warn => exit_without_lock(status),
+            })
+        }
+        (Ended::ByItself(status), Err(error)) => {
+            let name = error.name().map_or(&*args.name, LockName::as_str);
+            report.warning(
+                "not_released",
+                &format!("the command has ended, but lock {name:?} may stay taken until it expires: {error}"),
+            );
+            Ok(Exit::Command(status))
+        }
+    }
+}
+
+/// Takes the locks. Starts the watcher while the nodes work on the first request, because the start of a program takes as long.
+async fn lock(
+    fleet: &Fleet,
+    args: &RunArgs,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<(Guards, Watcher), Failure> {
+    let keeping = Keeping::Renewed { at_least: args.at_least, at_most: args.max_hold };
+    let mut locking = pin!(async {
+        match args.slots {
+            Some(slots) => acquire_slots(fleet, args, slots, keeping, signals, report).await,
+            None if args.and.is_empty() => {
+                acquire(fleet, &args.name, &args.acquire, keeping, signals, report).await.map(Guards::from)
+            }
+            None => acquire_all(fleet, args.names(), &args.acquire, keeping, signals, report).await,
+        }
+    });
+    let early = match poll_fn(|context| Poll::Ready(locking.as_mut().poll(context))).await {
+        Poll::Ready(locked) => Some(locked?),
+        Poll::Pending => None,
+    };
+    // If redsync gets no lock, the watcher ends with it.
+    let watcher = watcher(args, report);
+    let guards = match early {
+        Some(guards) => guards,
+        None => locking.await?,
+    };
+    Ok((guards, watcher))
+}
+
+/// Starts the process that ends the command if redsync itself is killed, unless the command may outlive its lock.
+pub(crate) fn watcher(args: &RunArgs, report: &Report) -> Watcher {
+    match args.on_lost {
+        OnLost::Terminate => Watcher::start(report),
+        OnLost::Warn => Watcher::none(),
+    }
+}
+
+/// How the command ended.
+pub(crate) enum Ended {
+    ByItself(ExitStatus),
+    /// By itself, after its lock was lost. redsync has warned already.
+    WithoutLock(ExitStatus),
+    /// redsync ended it, because the lock was lost or about to expire.
+    ByRedsync(Ending),
+}
+
+impl Ended {
+    /// True if the command ended by itself, with success.
+    pub(crate) fn is_success(&self) -> bool {
+        matches!(self, Self::ByItself(status) | Self::WithoutLock(status) if status.success())
+    }
+}
+
+/// Waits for the command to end. Starts to end it when the lock is about to expire, unless
+/// `--on-lost warn`.
+async fn supervise(
+    mut child: Child,
+    mut job: Job,
+    held: &RunLock<'_>,
+    signals: &mut Signals,
+) -> Result<Ended, Failure> {
+    let RunLock { guards, margins, report, ends_command, .. } = *held;
+    let mut has_warned = false;
+    let mut warn_signal = held.warn_signal;
+    let mut at_risk = pin!(guards.at_risk());
+    let mut ask_signal = held.ask_signal;
+    let mut asked = pin!(guards.release_requested());
+    // The extension that redsync starts when it continues after a stop.
+    let mut extending: Pin<Box<dyn Future<Output = ()>>> = Box::pin(pending());
+    loop {
+        tokio::select! {
+            biased;
+            status = child.ended() => {
+                let status = status?;
+                if !held.ends_rest || child.tree.is_gone() {
+                    job.ended(status);
+                } else {
+                    let in_time = guards.is_valid();
+                    let result = end(child, job, held, signals).await?;
+                    if matches!(result, EndResult::StillRuns(_)) {
+                        return Ok(Ended::ByRedsync(Ending { in_time, max_hold: held.reached(), result }));
+                    }
+                }
+                return Ok(if has_warned { Ended::WithoutLock(status) } else { Ended::ByItself(status) });
+            }
+            signal = signals.next() => job.forward(signal),
+            action = job.next() => {
+                if action == Action::Stop {
+                    job.stop(until_left(guards, margins.terminate)).await;
+                }
+                // Checks the lock before the command continues, because nothing renewed it while redsync was
+                // stopped.
+                if ends_command && !is_held_still(held).await {
+                    break;
+                }
+                job.resume();
+                if held.may_extend() {
+                    // Ignores the result, because the guards record it. The extension shows early whether
+                    // the lock is lost.
+                    extending = Box::pin(async { drop(guards.extend().await) });
+                }
+            }
+            () = &mut at_risk, if warn_signal.is_some() => {
+                if let Some(signal) = warn_signal.take() {
+                    job.notify(signal);
+                }
+            }
+            request = &mut asked, if ask_signal.is_some() => {
+                report.note("asked", &request.to_string());
+                if let Some(signal) = ask_signal.take() {
+                    job.notify(signal);
+                }
+            }
+            () = &mut extending => extending = Box::pin(pending()),
+            () = until_left(guards, margins.terminate), if ends_command => break,
+            never = held.update_watcher() => match never {},
+            lost = guards.lost(), if !ends_command && !has_warned => {
+                let name = lost.name();
+                let message = match held.reached().filter(|_| lost.cause().is_none()) {
+                    Some(limit) => format!("lock {name:?} reached {limit}; the command continues without it"),
+                    None => format!("lock {name:?} was lost; the command continues without it: {}", cause(&lost)),
+                };
+                report.warning("lost", &message);
+                has_warned = true;
+            }
+        }
+    }
+    let (in_time, max_hold) = (guards.is_valid(), held.reached());
+    let result = end(child, job, held, signals).await?;
+    Ok(Ended::ByRedsync(Ending { in_time, max_hold, result }))
+}
+
+/// True if the lock lasts long enough for a stopped command to continue. Extends the lock first if little
+/// time is left.
+async fn is_held_still(held: &RunLock<'_>) -> bool {
+    let RunLock { guards, margins, .. } = *held;
+    if guards.remaining() <= margins.terminate && held.may_extend() {
+        tokio::select! {
+            biased;
+            () = until_left(guards, margins.kill) => {}
+            // Ignores the result, because the guards record it.
+            _ = guards.extend() => {}
+        }
+    }
+    guards.remaining() > margins.terminate
+}
+
+fn exit_without_lock(status: ExitStatus) -> Exit {
+    if status.success() { Exit::Lost } else { Exit::Command(status) }
+}
+
+/// True if the lock was lost, or if every node that did not release it answered.
+fn is_certain(error: &Error) -> bool {
+    let silent = |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });
+    match error.kind() {
+        ErrorKind::Lost => true,
+        ErrorKind::AlreadyExpired | ErrorKind::Taken => !error.nodes().iter().any(silent),
+        _ => false,
+    }
+}

@@ -1,0 +1,200 @@
+//! `status`: the holder and the waiters, as text and as JSON.
+
+use redsync::LockOptions;
+use redsync::inspect::{Inspection, LockState, NodeReport};
+use serde_json::{Value, json};
+
+use crate::cli::StatusArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report, millis, one_line};
+use crate::show::fence::FenceState;
+use crate::show::held;
+use crate::show::queue::Queue;
+use crate::show::slots::Slots;
+use crate::show::withheld::{Vote, Withheld};
+use crate::store::local_store::LocalStore;
+use crate::store::nodes::Fleet;
+use crate::text::duration::in_words;
+use crate::text::names;
+
+pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {
+    let (inspection, slots) = tokio::join!(fleet.redsync.inspect(&args.name), Slots::of(fleet, &args.name));
+    let inspection = inspection?;
+    // The expiry of the next client is unknown. Assumes the default.
+    let withheld = Withheld::of(&inspection, fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY));
+    let state = match &slots {
+        Some(slots) => State::of(&inspection, &withheld).with(slots),
+        None => State::of(&inspection, &withheld),
+    };
+    let mut text = match &slots {
+        Some(slots) => slots.in_text(&args.name, &inspection),
+        None => in_text(&args.name, &inspection, &withheld),
+    };
+    if let Some(store) = fleet.store() {
+        text.push_str(&format!("\n  {store}"));
+    } else if state == State::Free && fleet.size() == 1 {
+        // The lock may be held on other nodes. Several nodes have a line each.
+        text.push_str(&format!("\n  {}", fleet.place()));
+    }
+    report.result(text, || {
+        let mut object = in_json(&args.name, &inspection, &withheld);
+        object["state"] = json!(state.in_json());
+        object["slots"] = slots.as_ref().map_or(Value::Null, Slots::in_json);
+        object["store"] = fleet.store().map_or(Value::Null, LocalStore::in_json);
+        object
+    })?;
+    Ok(match state {
+        State::Unknown => Exit::needing(inspection.remedy()),
+        _ if !args.exit_code => Exit::Success,
+        State::Held => Exit::Success,
+        State::Free => Exit::Failure,
+        State::Withheld | State::Contended => Exit::Taken,
+    })
+}
+
+/// The state of the lock, for the text, the JSON and the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Free,
+    /// Free, but restarted nodes do not vote yet.
+    Withheld,
+    Held,
+    /// Not free, but no client has a majority.
+    Contended,
+    Unknown,
+}
+
+impl State {
+    fn of(inspection: &Inspection, withheld: &Withheld<'_>) -> Self {
+        match inspection.state() {
+            LockState::Free if withheld.is_in_the_way() => Self::Withheld,
+            LockState::Free => Self::Free,
+            LockState::Held(_) => Self::Held,
+            LockState::Unknown => Self::Unknown,
+            _ => Self::Contended,
+        }
+    }
+
+    /// The state of a semaphore with these slots. `self` is that of its own name, which a waiter may hold.
+    fn with(self, slots: &Slots) -> Self {
+        match self {
+            Self::Unknown => self,
+            _ if slots.are_all_taken() => Self::Held,
+            Self::Withheld => self,
+            Self::Free | Self::Held | Self::Contended => Self::Free,
+        }
+    }
+
+    const fn in_json(self) -> &'static str {
+        match self {
+            Self::Free => "free",
+            Self::Withheld => "withheld",
+            Self::Held => "held",
+            Self::Contended => "contended",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> String {
+    let total = inspection.nodes().len();
+    let failed = inspection.nodes().iter().filter(|node| node.answer.is_err()).count();
+    let is_withheld = inspection.nodes().iter().any(|node| withheld.vote(node).is_some());
+    let fence = FenceState::of(inspection);
+    let name = names::shown(name);
+    let mut text = match (State::of(inspection, withheld), inspection.holder()) {
+        (_, Some(holder)) => format!("{name} is {}{fence}", held::in_words_of(&holder)),
+        (State::Withheld, _) => {
+            format!("{name} is free, but cannot be taken yet: restarted nodes do not vote")
+        }
+        (State::Free, _) => format!("{name} is free"),
+        (State::Unknown, _) if total == 1 => format!("{name}: state unknown, the only node failed"),
+        (State::Unknown, _) => format!("{name}: state unknown, {failed} of {total} nodes failed"),
+        (State::Contended | State::Held, None) => {
+            format!(
+                "{name} is contended: no client has a majority (attempts in progress, or leftover leases)"
+            )
+        }
+    };
+    let readers = inspection.readers();
+    if !readers.is_empty() {
+        text.push_str(&format!("; {}", held::readers_in_words(&readers)));
+    }
+    let queue = Queue::of(inspection);
+    if !queue.is_empty() {
+        text.push_str(&format!("; {queue}"));
+    }
+    if total > 1 || failed > 0 || is_withheld {
+        for node in inspection.nodes() {
+            text.push_str("\n  ");
+            text.push_str(&node_in_text(node));
+            text.push_str(&fence.on(node));
+            let queue_there = Queue::on(node, inspection);
+            if node.answer.is_ok() && queue_there != queue {
+                text.push_str(&format!("; {queue_there}"));
+            }
+            text.push_str(&vote_in_text(withheld.vote(node)));
+        }
+    }
+    text
+}
+
+fn vote_in_text(vote: Option<Vote>) -> String {
+    match vote {
+        None => String::new(),
+        Some(Vote::For(time)) => {
+            format!("; restarted, does not vote for another {}", in_words(time))
+        }
+        Some(Vote::UnknownUptime) => "; does not vote, because its uptime is unknown".to_owned(),
+    }
+}
+
+fn node_in_text(report: &NodeReport) -> String {
+    match &report.answer {
+        Ok(None) => format!("{}: free", report.node),
+        Ok(Some(holder)) => format!("{}: {}", report.node, held::in_few_words(holder)),
+        // The message names the node.
+        Err(error) => one_line(&error.to_string()),
+    }
+}
+
+fn in_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Value {
+    let node = |report| node_in_json(report, inspection, withheld.vote(report));
+    let nodes: Vec<Value> = inspection.nodes().iter().map(node).collect();
+    let mut object = json!({ "name": name, "nodes": nodes });
+    held::add_to(&mut object, inspection.holder().as_ref());
+    let readers = inspection.readers();
+    object["readers"] = readers.iter().map(held::reader_in_json).collect();
+    object["fence"] = json!(FenceState::of(inspection).fence());
+    let queue = Queue::of(inspection);
+    let has_answer = inspection.nodes().iter().any(|report| report.answer.is_ok());
+    object["waiting"] = if has_answer { queue.waiting_in_json() } else { Value::Null };
+    object["queue"] = queue.in_json();
+    // Its former name, for scripts.
+    object["line"] = object["queue"].clone();
+    object
+}
+
+/// `withheld` is true if the node's vote does not count. `withheld_for_ms` says for how much longer, if that
+/// is known.
+fn node_in_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>) -> Value {
+    let (state, holder, error) = match &report.answer {
+        Ok(None) => ("free", None, None),
+        Ok(Some(holder)) => ("held", Some(holder), None),
+        Err(error) => ("failed", None, Some(error.to_string())),
+    };
+    let mut object = json!({ "node": report.node, "state": state, "error": error });
+    object["withheld"] = json!(vote.is_some());
+    object["withheld_for_ms"] = match vote {
+        Some(Vote::For(time)) => millis(time),
+        Some(Vote::UnknownUptime) | None => Value::Null,
+    };
+    held::add_to(&mut object, holder);
+    // The node's counter, which is not necessarily the fence of the holder.
+    object["fence"] = json!(report.fence);
+    object["waiting"] = match report.answer {
+        Ok(_) => Queue::on(report, inspection).waiting_in_json(),
+        Err(_) => Value::Null,
+    };
+    object
+}

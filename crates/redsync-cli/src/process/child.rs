@@ -1,0 +1,114 @@
+//! The command's process.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use redsync::Guards;
+use rustix::process::Pid;
+use tokio::process;
+use tokio::time::sleep;
+
+use crate::cli::{OnLost, RunArgs};
+use crate::exit::Exit;
+use crate::process::environment;
+use crate::process::group::Group;
+use crate::process::rights;
+use crate::process::start_failure::start_failure;
+use crate::process::tree::{Others, Tree};
+use crate::report::{Failure, Report};
+
+/// The command, from its start until redsync reaps it.
+pub(crate) struct Child {
+    process: process::Child,
+    pub(crate) group: Group,
+    /// The command and all processes that it started.
+    pub(crate) tree: Tree,
+}
+
+impl Child {
+    /// Starts the command with the lock and `variables` in its environment. On Linux, the kernel sends it SIGTERM if redsync
+    /// dies, unless the command may outlive its lock.
+    ///
+    /// The command leads its own process group, so that signals reach it and its children, but no other
+    /// process.
+    ///
+    /// SAFETY RULE (protocol §11): to the kernel, the *thread* that forks is the parent. This thread must live as long as
+    /// redsync, so only the main thread may call this.
+    pub(crate) fn spawn(
+        args: &RunArgs,
+        guards: &Guards,
+        variables: &[(&str, String)],
+        report: &Report,
+    ) -> Result<Self, Failure> {
+        let (command, on_lost) = (&args.command, args.on_lost);
+        let (name, arguments) =
+            command.split_first().ok_or_else(|| Failure::usage("the command is missing"))?;
+        // Searches PATH here: until exec(2), the child handles signals as redsync does, and would lose the kernel's SIGTERM.
+        let mut start = Command::new(rights::found(name).unwrap_or_else(|| name.into()));
+        start.arg0(name).args(arguments);
+        environment::describe(args, guards, &mut start);
+        start.envs(variables.iter().map(|(name, value)| (name, value)));
+        rights::note(command, report);
+        let others = Others::before_command();
+        #[cfg(target_os = "linux")]
+        if on_lost == OnLost::Terminate {
+            get_signal_at_death(&mut start).map_err(|error| start_failure(command, &error))?;
+        }
+        #[cfg(not(target_os = "linux"))]
+        let _ = on_lost;
+        let mut start = process::Command::from(start);
+        // redsync may have been stopped since it got the lock.
+        if let Some(lost) = guards.iter().find(|guard| !guard.is_valid()) {
+            let message = format!("lock {:?} was lost before the command started", lost.name());
+            return Err(Failure::new(Exit::Lost, "lost", message));
+        }
+        let process = start.process_group(0).spawn().map_err(|error| start_failure(command, &error))?;
+        let leader = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        let leader = leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
+        let group = Group { leader };
+        Ok(Self { process, group, tree: others.with_command(group) })
+    }
+
+    /// Waits for the command to end, and reaps it. Cancel safe.
+    pub(crate) async fn ended(&mut self) -> Result<ExitStatus, Failure> {
+        let status = self.process.wait().await;
+        status.map_err(|error| Failure::system("cannot wait for the command", &error))
+    }
+
+    /// Waits until the command and all processes that it started have ended. Cancel safe.
+    pub(crate) async fn all_gone(&mut self) -> Result<(), Failure> {
+        self.ended().await?;
+        let mut pause = POLL;
+        let mut was_gone = false;
+        loop {
+            // Checks twice, because `is_gone` may miss a process.
+            let is_gone = self.tree.is_gone();
+            if is_gone && was_gone {
+                return Ok(());
+            }
+            was_gone = is_gone;
+            sleep(pause).await;
+            pause = (pause * 2).min(MAX_POLL);
+        }
+    }
+}
+
+/// Makes the kernel send SIGTERM to the command if this thread dies. Does not start the command if the thread has died
+/// already.
+///
+/// Only a process itself can ask for this signal. The request survives exec(2), except if the program has other rights
+/// (setuid) or changes its user, group or capabilities. The watcher signals such a program. Children of the command do not
+/// inherit the request.
+#[cfg(target_os = "linux")]
+fn get_signal_at_death(command: &mut Command) -> io::Result<()> {
+    use process_wrap::std::{CommandWrap, CommandWrapper, PropagateThreadDeath};
+    PropagateThreadDeath::default().pre_spawn(command, &CommandWrap::from(Command::new("")))
+}
+
+/// The interval to poll the group, because the kernel reports no event for its end.
+const POLL: Duration = Duration::from_millis(5);
+
+/// The longest interval, because each poll may read all of /proc.
+pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);

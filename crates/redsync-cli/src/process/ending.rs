@@ -1,0 +1,224 @@
+//! Ends the command before its lock expires: SIGTERM first, then SIGKILL.
+//!
+//! redsync cannot end some commands: one that runs as another user, or one that waits for a disk. It warns
+//! when the lock is lost, waits for [`LOSS_TIMEOUT`], and finally reports the state of the command.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use redsync::clock::{Clock, SystemClock};
+use redsync::{Guards, Lost};
+use rustix::process::{Pid, Signal};
+use tokio::time::sleep;
+
+use crate::process::child::{Child, MAX_POLL};
+use crate::process::group::named;
+use crate::process::job::Job;
+use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
+use crate::process::signals::Signals;
+use crate::process::tree::Tree;
+use crate::report::Failure;
+use crate::text::duration::in_words;
+
+/// Ends the command and all processes that it started, if possible before the lock expires.
+///
+/// Returns at most [`LOSS_TIMEOUT`] after the last lock is lost. If a late renewal succeeds, waits for processes
+/// that redsync may not signal: releasing the lock while the command runs would be worse.
+pub(crate) async fn end(
+    mut child: Child,
+    mut job: Job,
+    held: &RunLock<'_>,
+    signals: &mut Signals,
+) -> Result<EndResult, Failure> {
+    let RunLock { guards, margins, report, .. } = *held;
+    let in_time = guards.is_valid();
+    let tree = child.tree.clone();
+    held.send_deadline();
+    tree.send(Signal::TERM);
+    // A stopped process handles SIGTERM only after SIGCONT.
+    tree.send(Signal::CONT);
+    let mut grace = pin!(grace(guards, margins));
+    let mut loss_timeout = pin!(async {
+        // As long as one lock is held, waiting protects what it is for.
+        for guard in guards {
+            guard.lost().await;
+        }
+        sleep(LOSS_TIMEOUT).await;
+    });
+    let mut is_killed = false;
+    let mut has_warned_of_renewal = false;
+    let mut pause = MAX_POLL;
+    let mut unreached = Vec::new();
+    let mut lost_at = None;
+    let mut survivors = None;
+    loop {
+        tokio::select! {
+            biased;
+            gone = child.all_gone() => {
+                gone?;
+                break;
+            }
+            signal = signals.next() => job.forward(signal),
+            () = &mut grace, if !is_killed => {
+                // Checked before the signal, because processes may end quickly after it.
+                unreached = tree.out_of_reach();
+                tree.send(Signal::KILL);
+                is_killed = true;
+            }
+            // Repeats SIGKILL, because the first one misses a process that starts outside the group at that
+            // moment.
+            () = sleep(pause), if is_killed => {
+                tree.send(Signal::KILL);
+                // The remaining processes wait for a disk, or redsync may not signal them. That may last for
+                // hours.
+                pause = (pause * 2).min(MAX_KILL_INTERVAL);
+                if !unreached.is_empty() && !has_warned_of_renewal && guards.remaining() > margins.terminate {
+                    let (name, command) = (held.name, named(&unreached));
+                    let message = format!(
+                        "cannot end {command}: no permission to signal it; lock {name:?} was renewed and stays held until it ends"
+                    );
+                    report.warning("not_ended", &message);
+                    has_warned_of_renewal = true;
+                }
+            }
+            lost = guards.lost(), if lost_at.is_none() => {
+                lost_at = Some(SystemClock.now());
+                survivors = Survivors::look(&tree, is_killed && in_time);
+                if let Some(survivors) = &survivors {
+                    let (name, still_runs) = (lost.name(), survivors.in_words());
+                    report.warning("not_ended", &format!("lock {name:?} is lost, but {still_runs}"));
+                }
+            }
+            () = &mut loss_timeout => {
+                return Ok(Survivors::look(&tree, true).map_or(EndResult::AllEnded, EndResult::StillRuns));
+            }
+        }
+    }
+    Ok(match (survivors, lost_at) {
+        (Some(survivors), Some(lost_at)) => {
+            EndResult::EndedLate(survivors, SystemClock.now().saturating_since(lost_at))
+        }
+        _ if !unreached.is_empty() => EndResult::EndedByItself(unreached),
+        _ => EndResult::AllEnded,
+    })
+}
+
+/// The time from SIGTERM to SIGKILL.
+async fn grace(guards: &Guards, margins: Margins) {
+    if !guards.is_valid() {
+        // The lock is lost, so another client may hold it already.
+        return sleep(TERM_GRACE).await;
+    }
+    // A late renewal does not extend this time. Otherwise a command that ignores SIGTERM would keep the lock.
+    let end = guards.valid_until() - margins.kill;
+    tokio::select! {
+        () = SystemClock.sleep_until(end) => {}
+        () = until_left(guards, margins.kill) => {}
+    }
+}
+
+/// The result of ending the command.
+#[derive(Debug)]
+pub(crate) enum EndResult {
+    /// All processes ended.
+    AllEnded,
+    /// redsync could not signal these processes. They ended while the client still held the lock.
+    EndedByItself(Vec<Pid>),
+    /// These processes ended this long after the loss of the lock.
+    EndedLate(Survivors, Duration),
+    /// These processes still run.
+    StillRuns(Survivors),
+}
+
+/// Processes of the command that run on after the loss of the lock.
+#[derive(Debug)]
+pub(crate) struct Survivors {
+    pids: Vec<Pid>,
+    /// True if redsync may not signal them. False if SIGKILL has not ended them.
+    is_forbidden: bool,
+}
+
+impl Survivors {
+    /// Finds processes that redsync may not signal. If there are none, and redsync has sent SIGKILL, finds
+    /// those that still run.
+    fn look(tree: &Tree, is_killed: bool) -> Option<Self> {
+        let forbidden = tree.out_of_reach();
+        let is_forbidden = !forbidden.is_empty();
+        let pids = match is_forbidden {
+            true => forbidden,
+            false if is_killed => tree.living(),
+            false => Vec::new(),
+        };
+        (!pids.is_empty()).then_some(Self { pids, is_forbidden })
+    }
+
+    fn in_words(&self) -> String {
+        let command = named(&self.pids);
+        match self.is_forbidden {
+            true => format!("{command} still runs: no permission to signal it"),
+            false => format!("{command} still runs: SIGKILL has not ended it yet"),
+        }
+    }
+}
+
+/// Why redsync ended a command, and the result.
+#[derive(Debug)]
+pub(crate) struct Ending {
+    /// True if the client still held the lock when it sent SIGTERM.
+    pub(crate) in_time: bool,
+    /// The limit, if that was the reason.
+    pub(crate) max_hold: Option<MaxHold>,
+    pub(crate) result: EndResult,
+}
+
+impl Ending {
+    /// The last line of `run`.
+    pub(crate) fn last_line(&self, lost: &Lost) -> String {
+        let name = lost.name();
+        let why = match &self.max_hold {
+            Some(max_hold) => format!("lock {name:?} reached {max_hold}"),
+            None if self.in_time => format!("lock {name:?} could not be renewed in time"),
+            None => format!("lock {name:?} was lost"),
+        };
+        let what = match &self.result {
+            EndResult::AllEnded => "so redsync ended the command".to_owned(),
+            EndResult::EndedByItself(pids) => {
+                format!("and {} ended by itself: no permission to signal it", named(pids))
+            }
+            EndResult::EndedLate(survivors, after) => {
+                let (command, after) = (named(&survivors.pids), in_words(*after));
+                match survivors.is_forbidden {
+                    true => format!("and {command} ran without it for {after}: no permission to signal it"),
+                    false => format!("and {command} ran without it for {after}, in spite of SIGKILL"),
+                }
+            }
+            EndResult::StillRuns(survivors) => {
+                let command = named(&survivors.pids);
+                match survivors.is_forbidden {
+                    true => format!(
+                        "and {command} still runs: no permission to signal it; end it as root or as its own user"
+                    ),
+                    false => format!("and {command} still runs, in spite of SIGKILL"),
+                }
+            }
+        };
+        let cause = match (&self.max_hold, self.in_time) {
+            (Some(_), _) => String::new(),
+            (None, true) => lost.cause().map(|cause| format!(": {cause}")).unwrap_or_default(),
+            (None, false) => format!(": {}", cause(lost)),
+        };
+        format!("{why}, {what}{cause}")
+    }
+}
+
+/// The time between the signals after the loss of the lock: enough to write a log line, but not to work.
+const TERM_GRACE: Duration = Duration::from_millis(20);
+
+/// The longest interval between repeated SIGKILLs.
+const MAX_KILL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long redsync waits, after the loss, for a command that it cannot end. `run --help` states this value.
+///
+/// Another client may hold the lock by then, so waiting protects nothing. It only lets the last line report
+/// how long a command ran without the lock.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(5);

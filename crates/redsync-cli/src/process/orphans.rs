@@ -1,0 +1,78 @@
+//! Reaps orphans: children that redsync did not start, so that they do not remain as zombies.
+//!
+//! redsync inherits orphans as the first process of a container, as a subreaper (`tree`), or from a shell
+//! that became redsync.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::future::pending;
+
+use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::process::processes::Process;
+
+/// The children that no other part of redsync waits for.
+pub(crate) struct Orphans {
+    /// The command. `child` reaps it.
+    command: Cell<Option<Pid>>,
+}
+
+impl Orphans {
+    pub(crate) const fn new() -> Self {
+        Self { command: Cell::new(None) }
+    }
+
+    /// Leaves the command to `child`. Call this directly after its start, before any await.
+    pub(crate) fn exclude(&self, command: Pid) {
+        self.command.set(Some(command));
+    }
+
+    /// Reaps every child that ends, except the command. Cancel safe.
+    pub(crate) async fn reap(&self) -> Infallible {
+        // Without the signal, redsync does not know when to reap. The command still runs.
+        let Ok(mut changes) = signal(SignalKind::child()) else { return pending().await };
+        loop {
+            self.reap_ended();
+            changes.recv().await;
+        }
+    }
+
+    fn reap_ended(&self) {
+        // Skips the search if the command itself has ended: `child` reaps it, and redsync ends soon.
+        let is_command = |child| has_ended(WaitId::Pid(child));
+        if !has_ended(WaitId::All) || self.command.get().is_some_and(is_command) {
+            return;
+        }
+        #[cfg(target_os = "linux")]
+        if !Process::are_any_shown() {
+            return self.reap_unseen();
+        }
+        let is_orphan = |child: &Process| child.is_zombie() && self.command.get() != Some(child.pid);
+        for child in Process::own_children().into_iter().filter(is_orphan) {
+            let _ = waitpid(Some(child.pid), WaitOptions::NOHANG);
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl Orphans {
+    /// Without /proc, waitid(2) returns one ended child, and the same one until it is reaped. If that is the
+    /// command, the other children wait until `child` has reaped it.
+    fn reap_unseen(&self) {
+        use nix::sys::wait::{Id, WaitPidFlag, waitid};
+        let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        while let Some(ended) = waitid(Id::All, look).ok().and_then(|status| status.pid()) {
+            let child = Pid::from_raw(ended.as_raw()).filter(|child| self.command.get() != Some(*child));
+            if child.is_none_or(|child| !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(Some(_)))) {
+                return;
+            }
+        }
+    }
+}
+
+/// Leaves the status in place.
+fn has_ended(child: WaitId<'_>) -> bool {
+    let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    matches!(waitid(child, look), Ok(Some(_)))
+}

@@ -1,0 +1,181 @@
+//! The locks under which a command runs: their time, their limit and their watcher.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::time::Duration;
+
+use redsync::clock::{Clock, Instant, SystemClock};
+use redsync::{Guard, Guards, Lost};
+use rustix::process::Signal;
+
+use crate::cli::{OnLost, RunArgs};
+use crate::process::watch::Watcher;
+use crate::report::{Failure, Report};
+
+/// The lock that a command runs under, or several locks.
+pub(crate) struct RunLock<'a> {
+    /// The first name on the command line.
+    pub(crate) name: &'a str,
+    pub(crate) guards: &'a Guards,
+    /// The guard of that name, or of the first slot.
+    first: Option<&'a Guard>,
+    pub(crate) margins: Margins,
+    pub(crate) watcher: Watcher,
+    pub(crate) report: &'a Report,
+    /// True if redsync ends the command when the lock ends.
+    pub(crate) ends_command: bool,
+    /// True if redsync also ends what the command has left running when it ended by itself.
+    pub(crate) ends_rest: bool,
+    /// What the command gets when the lock is at risk.
+    pub(crate) warn_signal: Option<Signal>,
+    pub(crate) ask_signal: Option<Signal>,
+    expiry: Duration,
+    max_hold: Option<MaxHold>,
+}
+
+impl<'a> RunLock<'a> {
+    /// Call this when the client has just acquired the locks: `--max-hold` begins here.
+    pub(crate) fn new(guards: &'a Guards, watcher: Watcher, args: &'a RunArgs, report: &'a Report) -> Self {
+        let expiry = args.acquire.expiry();
+        let ends_command = args.on_lost == OnLost::Terminate;
+        Self {
+            name: &args.name,
+            guards,
+            first: args.in_order(guards).first().copied(),
+            margins: Margins::of(expiry),
+            watcher,
+            report,
+            ends_command,
+            ends_rest: false,
+            warn_signal: args.warn_signal,
+            ask_signal: args.ask_signal,
+            expiry,
+            max_hold: args.max_hold.map(MaxHold::from_now),
+        }
+    }
+
+    /// Tells the watcher the token that the command will have in its environment, and the first deadline. Returns false if the
+    /// watcher has ended.
+    pub(crate) fn expect_command(&self) -> bool {
+        let is_told = self.first.is_none_or(|guard| self.watcher.expect(guard.token()));
+        self.send_deadline();
+        is_told
+    }
+
+    /// Tells the watcher when it must have killed the command, should redsync itself be killed.
+    pub(crate) fn send_deadline(&self) {
+        self.watcher.send_deadline(self.guards.valid_until() - self.margins.kill);
+    }
+
+    /// Tells the watcher the new time after each renewal. Never returns.
+    pub(crate) async fn update_watcher(&self) -> Infallible {
+        loop {
+            self.send_deadline();
+            // `until_left` checks at the same interval.
+            SystemClock.sleep_until(SystemClock.now() + self.margins.terminate / 2).await;
+        }
+    }
+
+    /// Returns the limit if the lock ends because of it.
+    pub(crate) fn reached(&self) -> Option<MaxHold> {
+        self.max_hold.filter(|limit| limit.is_end_of(self.guards, self.expiry))
+    }
+
+    /// True if the limit allows one more expiry. The guard limits its own renewals, but not those by hand.
+    pub(crate) fn may_extend(&self) -> bool {
+        self.max_hold.is_none_or(|limit| SystemClock.now() + self.expiry <= limit.end)
+    }
+}
+
+/// The remaining validity at which redsync signals the command.
+///
+/// The guard starts to renew the lock when a third of its time has passed, and retries after a failure. When a sixth of the
+/// expiry is left, renewal has failed for half of the expiry. The command then gets the rest of the time, 2 s at most, to
+/// clean up. SIGKILL needs time too: the process may have to free memory or wait for a disk, and a busy machine delays both
+/// it and redsync. The last twentieth, 500 ms at most, is for that.
+#[derive(Clone, Copy)]
+pub(crate) struct Margins {
+    /// The command gets SIGTERM when no more than this is left.
+    pub(crate) terminate: Duration,
+    /// The command gets SIGKILL when no more than this is left.
+    pub(crate) kill: Duration,
+}
+
+impl Margins {
+    /// `run --help` describes these numbers.
+    fn of(expiry: Duration) -> Self {
+        Self {
+            terminate: (expiry / 6).min(Duration::from_secs(2)),
+            kill: (expiry / 20).min(Duration::from_millis(500)),
+        }
+    }
+}
+
+/// `--max-hold`: the longest time to hold the lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MaxHold {
+    length: Duration,
+    end: Instant,
+}
+
+impl MaxHold {
+    /// Refuses a limit that is shorter than the first lease, or than `--at-least`.
+    pub(crate) fn check(args: &RunArgs) -> Result<(), Failure> {
+        let expiry = args.acquire.expiry();
+        match (args.max_hold, args.at_least) {
+            (Some(max_hold), _) if max_hold < expiry => Err(Failure::usage(format!(
+                "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
+            ))),
+            (Some(max_hold), Some(at_least)) if max_hold < at_least => Err(Failure::usage(format!(
+                "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts the limit of a lock that was just acquired.
+    fn from_now(length: Duration) -> Self {
+        Self { length, end: SystemClock.now() + length }
+    }
+
+    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the limit, and skips a renewal
+    /// that would gain little.
+    fn is_end_of(self, guards: &Guards, expiry: Duration) -> bool {
+        guards.valid_until() + expiry / 20 + Duration::from_millis(10) >= self.end
+    }
+}
+
+/// `its maximum hold (--max-hold 60s)`.
+impl fmt::Display for MaxHold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "its maximum hold (--max-hold {:?})", self.length)
+    }
+}
+
+/// Completes when at most `margin` of the guard's time is left. After a suspension of the machine or this
+/// process, that is at once.
+pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
+    loop {
+        let now = SystemClock.now();
+        let left = guards.remaining().saturating_sub(margin);
+        if left.is_zero() {
+            return;
+        }
+        // If a node denies its lease, the guard may end earlier. `lost` reports only the end itself, so look again in time:
+        // this costs half of the margin at most.
+        let look_again = now + left.min(margin / 2);
+        tokio::select! {
+            biased;
+            _ = guards.lost() => return,
+            () = SystemClock.sleep_until(look_again) => {}
+        }
+    }
+}
+
+/// Returns why the lock was lost: the error of the last renewal, if there was one.
+pub(crate) fn cause(lost: &Lost) -> String {
+    lost.cause().map_or_else(
+        || "it expired while redsync or the machine was suspended".to_owned(),
+        ToString::to_string,
+    )
+}

@@ -1,0 +1,169 @@
+//! The holder of a lock, as text and as JSON.
+
+use redsync::Token;
+use redsync::inspect::{Holder, TimeLeft};
+use serde_json::{Value, json};
+
+use crate::report::millis;
+use crate::show::moment::{ago, now_in_millis, utc};
+use crate::text::duration::in_words;
+
+/// `held by web-1:20, renewing (free in 5.3 s unless renewed), requested 3 min 2 s ago
+/// (2026-07-29T08:02:43Z)`.
+pub(crate) fn in_words_of(holder: &Holder) -> String {
+    let who = who(holder);
+    let mut text = match (holder.time_left(), holder.renews()) {
+        (TimeLeft::For(left), Some(true)) => {
+            format!("held by {who}, renewing (free in {} unless renewed)", in_words(left))
+        }
+        (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
+            format!("held by {who} (free in {} unless one of them renews)", in_words(left))
+        }
+        (TimeLeft::For(left), _) => format!("held by {who} for another {}", in_words(left)),
+        (TimeLeft::Forever, _) => {
+            format!("held by {who} forever: its key has no expiry, so redsync did not create it")
+        }
+        (TimeLeft::Unknown, _) => format!("held by {who}, for an unknown time"),
+    };
+    if holder.renews() == Some(false) {
+        text.push_str(", not renewing");
+    }
+    if let Some(since) = holder.since() {
+        text.push_str(&format!(", requested {}", ago(since, now_in_millis())));
+    }
+    text
+}
+
+/// `2 readers: web-1:20 "report", web-3:7`.
+pub(crate) fn readers_in_words(readers: &[Holder]) -> String {
+    let names: Vec<String> = readers.iter().take(MAX_NAMED).map(who).collect();
+    let more = match readers.len() - names.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let (number, ending) = (readers.len(), if readers.len() == 1 { "" } else { "s" });
+    format!("{number} reader{ending}: {}{more}", names.join(", "))
+}
+
+/// How many readers a message names.
+const MAX_NAMED: usize = 10;
+
+/// One of several readers. The members are those of a lock's holder.
+pub(crate) fn reader_in_json(reader: &Holder) -> Value {
+    let mut object = json!({});
+    add_to(&mut object, Some(reader));
+    object["token"] = object["holder"].take();
+    if let Some(members) = object.as_object_mut() {
+        members.remove("holder");
+    }
+    object
+}
+
+/// `held by web-1:20, renewing (5.3 s left)`, for short lines.
+pub(crate) fn in_few_words(holder: &Holder) -> String {
+    format!("held by {}, {}", who(holder), left_in_words(holder))
+}
+
+/// `web-1:20`, or `web-1:20 "nightly backup"` if the holder has a payload.
+pub(crate) fn who(holder: &Holder) -> String {
+    match holder.payload() {
+        Some(payload) => format!("{holder} {payload:?}"),
+        None => holder.to_string(),
+    }
+}
+
+/// The time left of the lease. A holder that renews may be dead, and then the lease ends too.
+pub(crate) fn left_in_words(holder: &Holder) -> String {
+    match (holder.time_left(), holder.renews()) {
+        (TimeLeft::For(left), Some(true)) => format!("renewing ({} left)", in_words(left)),
+        (TimeLeft::For(left), _) => format!("{} left", in_words(left)),
+        (TimeLeft::Forever, _) => "never expires".to_owned(),
+        (TimeLeft::Unknown, _) => "time left unknown".to_owned(),
+    }
+}
+
+/// Adds the holder's members to a lock's JSON object, or nulls without a holder.
+///
+/// `expires` is false for a key without an expiry, and null if that is unknown. `time_left_ms` is null in
+/// both cases. `since_ms`, in milliseconds since 1970, and `since` are when the holder requested the lock, by
+/// its own clock. `renews` is whether it renews its lease. These three are null for holders that use other
+/// libraries.
+pub(crate) fn add_to(object: &mut Value, holder: Option<&Holder>) {
+    let left = holder.map(Holder::time_left);
+    let since = holder.and_then(Holder::since);
+    object["holder"] = json!(holder.map(Holder::token));
+    object["owner"] = json!(holder.and_then(Holder::owner));
+    object["payload"] = json!(holder.and_then(Holder::payload));
+    object["time_left_ms"] = match left {
+        Some(TimeLeft::For(left)) => millis(left),
+        _ => Value::Null,
+    };
+    object["expires"] = match left {
+        Some(TimeLeft::For(_)) => json!(true),
+        Some(TimeLeft::Forever) => json!(false),
+        _ => Value::Null,
+    };
+    object["since_ms"] = json!(since);
+    object["since"] = json!(since.map(utc));
+    object["renews"] = json!(holder.and_then(Holder::renews));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use redsync::node::OwnerLabel;
+
+    use super::*;
+
+    fn holder(renews: Option<bool>, left: TimeLeft) -> Holder {
+        let owner = OwnerLabel::new("web-1:20").unwrap();
+        let token = match renews {
+            Some(renews) => redsync::node::drawn_token(&owner, now_in_millis() - 182_000, renews),
+            None => redsync::node::random_token(&owner),
+        };
+        Holder::new(token.as_str(), left)
+    }
+
+    #[test]
+    fn the_text_distinguishes_a_renewed_lock_from_one_that_ends() {
+        let left = TimeLeft::For(Duration::from_millis(7_300));
+        let renewed = in_words_of(&holder(Some(true), left));
+        assert!(
+            renewed
+                .starts_with("held by web-1:20, renewing (free in 7.3 s unless renewed), requested 3 min "),
+            "{renewed}"
+        );
+        let not_renewed = in_words_of(&holder(Some(false), left));
+        let begin = "held by web-1:20 for another 7.3 s, not renewing, requested 3 min ";
+        assert!(not_renewed.starts_with(begin), "{not_renewed}");
+        assert_eq!(in_words_of(&holder(None, left)), "held by web-1:20 for another 7.3 s");
+        assert_eq!(in_few_words(&holder(Some(true), left)), "held by web-1:20, renewing (7.3 s left)");
+        assert_eq!(in_few_words(&holder(None, left)), "held by web-1:20, 7.3 s left");
+    }
+
+    #[test]
+    fn readers_are_named_together() {
+        let readers = Holder::new(Token::READERS, TimeLeft::For(Duration::from_millis(7_300)));
+        assert_eq!(in_words_of(&readers), "held by readers (free in 7.3 s unless one of them renews)");
+        assert_eq!(in_few_words(&readers), "held by readers, 7.3 s left");
+        let reader = || holder(Some(true), TimeLeft::Forever);
+        assert_eq!(readers_in_words(&[reader()]), "1 reader: web-1:20");
+        let many = readers_in_words(&std::array::from_fn::<_, 12, _>(|_| reader()));
+        assert!(many.starts_with("12 readers: web-1:20, ") && many.ends_with(" and 2 more"), "{many}");
+        assert_eq!(reader_in_json(&reader())["owner"], "web-1:20");
+    }
+
+    #[test]
+    fn json_has_the_facts_of_the_token_and_null_for_missing_ones() {
+        let mut object = json!({});
+        add_to(&mut object, Some(&holder(Some(true), TimeLeft::Forever)));
+        assert_eq!((&object["renews"], &object["expires"]), (&json!(true), &json!(false)));
+        assert!(object["since_ms"].is_u64() && object["since"].as_str().unwrap().ends_with('Z'), "{object}");
+        add_to(&mut object, Some(&holder(None, TimeLeft::Unknown)));
+        for member in ["renews", "since_ms", "since", "expires", "time_left_ms"] {
+            assert_eq!(object[member], Value::Null, "{member}");
+        }
+        assert_eq!(object["owner"], "web-1:20");
+    }
+}

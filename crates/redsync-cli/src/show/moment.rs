@@ -1,0 +1,101 @@
+//! Points in time, as text.
+
+use std::time::Duration;
+
+use redsync::clock::{Clock, SystemClock};
+
+use crate::text::duration::in_words;
+
+/// Milliseconds since 1970 by this machine's wall clock. For messages only.
+pub(crate) fn now_in_millis() -> u64 {
+    SystemClock.wall_micros() / 1_000
+}
+
+/// Formats a point in time from another machine's clock: `3 min 2 s ago (2026-07-29T10:03:20Z)`.
+pub(crate) fn ago(since: u64, now: u64) -> String {
+    let utc = utc(since);
+    match since.checked_sub(now) {
+        Some(ahead) if ahead > CLOCK_TOLERANCE => {
+            format!("at {utc} by its clock, which is ahead of this one")
+        }
+        _ => format!("{} ago ({utc})", elapsed(since, now)),
+    }
+}
+
+/// `3 min 2 s`.
+pub(crate) fn elapsed(since: u64, now: u64) -> String {
+    in_words(Duration::from_millis(now.saturating_sub(since)))
+}
+
+/// RFC 3339, to the second, in UTC.
+pub(crate) fn utc(millis: u64) -> String {
+    let (days, seconds) = (millis / 86_400_000, millis / 1_000 % 86_400);
+    let (year, month, day) = date(days);
+    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
+/// Converts days since 1970-01-01 to year, month and day.
+fn date(days: u64) -> (u64, u64, u64) {
+    let (mut year, mut left) = (1970, days);
+    // The calendar repeats every 400 years.
+    year += left / DAYS_IN_400_YEARS * 400;
+    left %= DAYS_IN_400_YEARS;
+    loop {
+        let length = if is_leap(year) { 366 } else { 365 };
+        if left < length {
+            break;
+        }
+        left -= length;
+        year += 1;
+    }
+    let february = if is_leap(year) { 29 } else { 28 };
+    let mut month = 1;
+    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31] {
+        if left < length {
+            break;
+        }
+        left -= length;
+        month += 1;
+    }
+    (year, month, left + 1)
+}
+
+const fn is_leap(year: u64) -> bool {
+    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
+}
+
+const DAYS_IN_400_YEARS: u64 = 146_097;
+
+/// If two clocks differ by more milliseconds than this, the text mentions it.
+const CLOCK_TOLERANCE: u64 = 2_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utc_agrees_with_date() {
+        // From `date -u -d @SECONDS`.
+        for (seconds, text) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (951_782_399, "2000-02-28T23:59:59Z"),
+            (951_782_400, "2000-02-29T00:00:00Z"),
+            (951_868_800, "2000-03-01T00:00:00Z"),
+            (1_785_312_345, "2026-07-29T08:05:45Z"),
+            (4_107_542_400, "2100-03-01T00:00:00Z"),
+            (13_574_563_200, "2400-02-29T00:00:00Z"),
+        ] {
+            assert_eq!(utc(seconds * 1_000), text);
+        }
+    }
+
+    #[test]
+    fn ago_shows_the_elapsed_time_and_reports_a_fast_clock() {
+        let now = 1_785_312_345_678;
+        assert_eq!(ago(now - 182_000, now), "3 min 2 s ago (2026-07-29T08:02:43Z)");
+        assert_eq!(ago(now + 900, now), "0 s ago (2026-07-29T08:05:46Z)");
+        let ahead = ago(now + 60_000, now);
+        assert_eq!(ahead, "at 2026-07-29T08:06:45Z by its clock, which is ahead of this one");
+    }
+}

@@ -1,0 +1,84 @@
+//! The slots of a semaphore and their holders, for `status`.
+
+use redsync::LockName;
+use redsync::inspect::{self, Holder, Inspection};
+use serde_json::{Value, json};
+
+use crate::report::Failure;
+use crate::show::held;
+use crate::show::queue::Queue;
+use crate::store::nodes::Fleet;
+use crate::text::names;
+
+/// The slots of a semaphore.
+pub(crate) struct Slots {
+    /// The holder of each, if it has one.
+    holders: Vec<Option<Holder>>,
+}
+
+impl Slots {
+    /// Looks at the slots of `name`. Returns `None` if it is no semaphore in use.
+    pub(crate) async fn of(fleet: &Fleet, name: &str) -> Option<Self> {
+        let name = LockName::new(name).ok()?;
+        let number = number_of(fleet, &name).await?;
+        let mut looks = tokio::task::JoinSet::new();
+        for slot in 0..number {
+            let (redsync, name) = (fleet.redsync.clone(), name.slot(slot).ok()?);
+            looks.spawn(
+                async move { (slot, redsync.inspect(name).await.ok().and_then(|look| look.holder())) },
+            );
+        }
+        let mut holders = looks.join_all().await;
+        holders.sort_by_key(|(slot, _)| *slot);
+        Some(Self { holders: holders.into_iter().map(|(_, holder)| holder).collect() })
+    }
+
+    /// True if a caller would find no slot free.
+    pub(crate) fn are_all_taken(&self) -> bool {
+        self.holders.iter().all(Option::is_some)
+    }
+
+    /// A line for all, and one for each slot that is taken. `door` is what the nodes say about the semaphore's own name.
+    pub(crate) fn in_text(&self, name: &str, door: &Inspection) -> String {
+        let (taken, all) = (self.holders.iter().flatten().count(), self.holders.len());
+        let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
+        if let Some(first) = door.holder() {
+            text.push_str(&format!("; {first} waits for one"));
+        }
+        let behind = Queue::of(door);
+        if !behind.is_empty() {
+            text.push_str(&format!("; behind it, {behind}"));
+        }
+        for (slot, holder) in self.holders.iter().enumerate() {
+            if let Some(holder) = holder {
+                text.push_str(&format!("\n  slot {slot}: {}", held::in_words_of(holder)));
+            }
+        }
+        text
+    }
+
+    pub(crate) fn in_json(&self) -> Value {
+        let slot = |(slot, holder): (usize, &Option<Holder>)| {
+            let mut object = json!({ "slot": slot });
+            held::add_to(&mut object, holder.as_ref());
+            object
+        };
+        self.holders.iter().enumerate().map(slot).collect()
+    }
+}
+
+/// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name` belongs to a waiter.
+pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Failure> {
+    let Ok(name) = LockName::new(name) else { return Ok(()) };
+    let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else { return Ok(()) };
+    Err(Failure::usage(format!(
+        "{name:?} is a semaphore with {number} slots; name the lock of one: {slot:?} and so on \
+         (`redsync status` shows who has which)"
+    )))
+}
+
+/// How many slots the semaphore has, if `name` is one in use.
+async fn number_of(fleet: &Fleet, name: &LockName) -> Option<u32> {
+    let mark = fleet.redsync.inspect(name.slots_mark().ok()?).await.ok()?;
+    Some(inspect::Slots::in_token(mark.holder()?.token())?.number())
+}

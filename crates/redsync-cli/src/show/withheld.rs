@@ -1,0 +1,103 @@
+//! Votes that the restart guard withholds: a restarted node may have forgotten the holder.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use redsync::inspect::{Inspection, NodeReport};
+use redsync::node::Uptime;
+
+use crate::text::duration::in_words;
+
+/// The answers of the nodes, as the restart guard sees them.
+pub(crate) struct Withheld<'a> {
+    inspection: &'a Inspection,
+    /// `None` if the restart guard is off and every vote counts.
+    expiry: Option<Duration>,
+    /// The token of this client, if it waits for the lock.
+    token: Option<&'a str>,
+}
+
+/// A withheld vote.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Vote {
+    /// For this much longer.
+    For(Duration),
+    /// As long as the node does not report its uptime.
+    UnknownUptime,
+}
+
+impl<'a> Withheld<'a> {
+    /// The votes that the restart guard withholds from a lock with this expiry.
+    pub(crate) const fn of(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
+        Self { inspection, expiry, token: None }
+    }
+
+    /// The same for the waiter with `token`.
+    pub(crate) const fn seen_by(self, token: &'a str) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    /// Returns why a node's vote does not count. `None` if it counts.
+    pub(crate) fn vote(&self, report: &NodeReport) -> Option<Vote> {
+        let expiry = self.expiry?;
+        match report.uptime {
+            _ if report.answer.is_err() => None,
+            Uptime::Unknown => Some(Vote::UnknownUptime),
+            _ => report.withheld_for(expiry).map(Vote::For),
+        }
+    }
+
+    /// True if only the withheld votes keep clients from the lock: a majority is free with them, but not
+    /// without them.
+    pub(crate) fn is_in_the_way(&self) -> bool {
+        let nodes = self.inspection.nodes();
+        let majority = nodes.len() / 2 + 1;
+        let free = nodes.iter().filter(|report| match &report.answer {
+            Ok(None) => true,
+            // A restarted node grants leases to a waiter, but they do not count yet.
+            Ok(Some(holder)) => self.token == Some(holder.token()),
+            Err(_) => false,
+        });
+        let (withheld, counted): (Vec<_>, Vec<_>) = free.partition(|report| self.vote(report).is_some());
+        counted.len() < majority && counted.len() + withheld.len() >= majority
+    }
+
+    fn votes(&self) -> impl Iterator<Item = (&str, Vote)> {
+        let votes = self.inspection.nodes().iter();
+        votes.filter_map(|report| self.vote(report).map(|vote| (report.node.as_str(), vote)))
+    }
+}
+
+/// `restarted nodes do not vote for another 7 s: NODE, NODE; for another 3 s: NODE`. Empty if all votes
+/// count.
+///
+/// The time comes first, because a terminal may cut off the rest.
+impl fmt::Display for Withheld<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut by_seconds: BTreeMap<Reverse<u64>, Vec<&str>> = BTreeMap::new();
+        let mut silent = Vec::new();
+        for (node, vote) in self.votes() {
+            match vote {
+                // Rounds to seconds, so that nodes that started together form one group.
+                Vote::For(time) => {
+                    let seconds = time.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);
+                    by_seconds.entry(Reverse(seconds)).or_default().push(node);
+                }
+                Vote::UnknownUptime => silent.push(node),
+            }
+        }
+        let mut begin = "restarted nodes do not vote";
+        for (Reverse(seconds), nodes) in by_seconds {
+            let time = in_words(Duration::from_secs(seconds));
+            write!(f, "{begin} for another {time}: {}", nodes.join(", "))?;
+            begin = ";";
+        }
+        if !silent.is_empty() {
+            let begin = if begin == ";" { "; " } else { "" };
+            write!(f, "{begin}nodes with unknown uptime do not vote: {}", silent.join(", "))?;
+        }
+        Ok(())
+    }
+}

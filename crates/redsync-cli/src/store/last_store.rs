@@ -1,0 +1,65 @@
+//! Remembers where this user took a lock last, to notice a command that has lost its REDSYNC_NODES.
+//!
+//! A file beside the user's store has a small table of hashes. It contains no name and no address.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+use crate::report::Report;
+use crate::store::local_store::{LocalStore, Scope};
+use crate::store::nodes::Fleet;
+use crate::store::origin::{Origin, hash};
+
+/// Remembers that this user takes the locks `names` on these nodes. If nobody has named the nodes, tells the user about a lock that was
+/// elsewhere.
+pub(crate) fn remember(names: &[&str], fleet: &Fleet, are_named: bool, report: &Report) {
+    // With --quiet, the next use without it tells the user.
+    if report.quiet && !are_named {
+        return;
+    }
+    // Without this directory, the first use of the user's store tells whom it excludes.
+    let Some(directory) = LocalStore::directory_of_this_user() else { return };
+    for name in names {
+        if has_moved(name, fleet.origin(), are_named, &directory) {
+            let why = match fleet.store() {
+                Some(LocalStore { scope: Scope::User, .. }) => "is REDSYNC_NODES missing?",
+                _ => {
+                    "the `run` around it uses these nodes; to lock on this machine, unset REDSYNC_NODES and REDSYNC_MACHINE"
+                }
+            };
+            let place = fleet.place();
+            let message =
+                format!("lock {name:?} is now in {place}, but this user took it elsewhere last: {why}");
+            report.note("moved", &message);
+        }
+    }
+}
+
+/// Records the origin for `name`. Returns true if another one was there and nobody has named the nodes: once for each name, because two
+/// scripts may take it in two stores each minute.
+fn has_moved(name: &str, origin: Origin, are_named: bool, directory: &Path) -> bool {
+    // `backup-2026-12-24` and `backup-2026-12-25` are one.
+    let hash = hash(&name.replace(|c: char| c.is_ascii_digit(), ""));
+    let offset = u64::from(hash % ENTRIES) * 4;
+    let path = directory.join("last-stores");
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
+    // Without the file, the user only misses a note.
+    let Ok(file) = file else { return false };
+    let entry = |origin: u16| [(hash >> 16) as u16, origin].map(u16::to_le_bytes).as_flattened().to_owned();
+    let (present, reported) = (entry(origin.as_number()), entry(REPORTED));
+    let mut former = [0; 4];
+    let is_known = file.read_exact_at(&mut former, offset).is_ok() && former[..2] == present[..2];
+    if is_known && (former[..] == present || former[..] == reported) {
+        return false;
+    }
+    let has_moved = is_known && !are_named;
+    let _ = file.write_all_at(if has_moved { &reported } else { &present }, offset);
+    has_moved
+}
+
+/// Stands for the origin of a name that the user has been told of.
+const REPORTED: u16 = u16::MAX;
+
+/// The file has at most 4 KiB.
+const ENTRIES: u32 = 1024;

@@ -1,0 +1,8 @@
+//! Which nodes or which file redsync uses.
+
+pub(crate) mod inherited;
+pub(crate) mod last_store;
+pub(crate) mod local_store;
+pub(crate) mod node_list;
+pub(crate) mod nodes;
+pub(crate) mod origin;

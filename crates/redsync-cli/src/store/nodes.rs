@@ -1,0 +1,358 @@
+//! The nodes: from the command line, the environment, or a store on this machine.
+
+use std::env;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use redsync::node::{Proposal, SqliteNode, redacted};
+use redsync::{Builder, Error, Lease, LockOptions, Mutex, Redsync};
+use serde_json::json;
+
+use crate::cli::{Global, Switch};
+use crate::report::{Failure, Report, millis};
+use crate::store::inherited::{self, Inherited};
+use crate::store::local_store::LocalStore;
+use crate::store::node_list::{self, MACHINE, NODES};
+use crate::store::origin::Origin;
+use crate::text::duration;
+
+/// The nodes that keep the locks.
+pub(crate) struct Fleet {
+    pub(crate) redsync: Redsync,
+    /// The addresses of the nodes, without secrets.
+    addresses: Vec<String>,
+    /// The store on this machine, if no nodes are named.
+    store: Option<LocalStore>,
+    /// True if all nodes are files on this machine.
+    is_local: bool,
+    /// How long a majority of several nodes took to answer at the start.
+    answer_time: Option<Duration>,
+}
+
+/// The environment variable for `--restart-guard`.
+const RESTART_GUARD: &str = "REDSYNC_RESTART_GUARD";
+
+/// The environment variable for `--max-expiry`.
+const MAX_EXPIRY: &str = "REDSYNC_MAX_EXPIRY";
+
+/// The environment variable that makes waiters confirm pushed grants.
+const CONFIRM_GRANTS: &str = "REDSYNC_CONFIRM_GRANTS";
+
+/// The place of the locks.
+pub(crate) enum Nodes {
+    Urls(Vec<String>),
+    /// The store of all users of this machine.
+    Machine,
+    /// The store of this user.
+    User,
+}
+
+/// Opens the nodes from the command line, else from the environment, else the store on this machine.
+pub(crate) async fn open(given: &Global, owner: Option<&str>, report: &Report) -> Result<Fleet, Failure> {
+    let nodes = nodes(given)?;
+    let restart_guard = restart_guard(given)?;
+    let mut builder = Redsync::builder();
+    if let Some(guard) = restart_guard {
+        builder = builder.restart_guard(guard);
+    }
+    if let Some(expiry) = max_expiry(given)? {
+        builder = builder.max_expiry(expiry);
+    }
+    if switch_from_environment(CONFIRM_GRANTS)? == Some(Switch::On) {
+        builder = builder.confirm_grants(true);
+    }
+    if let Some(owner) = owner {
+        builder = builder.owner(owner);
+    }
+    let (store, node) = match nodes {
+        Nodes::Urls(urls) => return open_urls(&urls, builder, report).await,
+        Nodes::Machine => LocalStore::of_this_machine(),
+        Nodes::User => {
+            let store = LocalStore::of_this_user(report)?;
+            let node = SqliteNode::new(&store.path);
+            (store, node)
+        }
+    };
+    store.report_scope(report);
+    open_store(store, node, builder)
+}
+
+fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Fleet, Failure> {
+    let redsync = builder.nodes(node).build()?;
+    let addresses = vec![format!("sqlite://{}", store.path.display())];
+    Ok(Fleet { redsync, addresses, store: Some(store), is_local: true, answer_time: None })
+}
+
+/// Returns this user's store for a lease that is from there, if the command has only inherited other nodes.
+pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Fleet> {
+    Inherited::by(given)?;
+    let origin = Origin::in_token(lease.token().as_str())?;
+    LocalStore::directory_of_this_user()?;
+    let store = LocalStore::of_this_user(report).ok()?;
+    let node = SqliteNode::new(&store.path);
+    open_store(store, node, Redsync::builder()).ok().filter(|own| own.origin() == origin)
+}
+
+async fn open_urls(urls: &[String], mut builder: Builder, report: &Report) -> Result<Fleet, Failure> {
+    for url in urls {
+        refuse_memory(url)?;
+        builder = builder.urls([url]);
+    }
+    let size = urls.len();
+    let addresses: Vec<String> = urls.iter().map(|url| redacted(url)).collect();
+    let quorum = match size {
+        1 => "locking on 1 node".to_owned(),
+        _ => format!("locking on {size} nodes, of which {} must agree", size / 2 + 1),
+    };
+    report.detail("nodes", &format!("{quorum}: {}", addresses.join(", ")));
+    let (redsync, is_local) = (builder.build()?, are_files(urls));
+    let mut fleet = Fleet { redsync, addresses, store: None, is_local, answer_time: None };
+    fleet.refuse_duplicates().await?;
+    Ok(fleet)
+}
+
+impl Fleet {
+    /// The store on this machine, if no nodes are named.
+    pub(crate) fn store(&self) -> Option<&LocalStore> {
+        self.store.as_ref()
+    }
+
+    /// Returns the lock `name` with this expiry and with options that suit these nodes.
+    pub(crate) fn mutex(&self, name: &str, expiry: Duration) -> Mutex {
+        self.redsync.mutex(name).with(self.options(expiry))
+    }
+
+    /// Returns options with this expiry that suit these nodes.
+    pub(crate) fn options(&self, expiry: Duration) -> LockOptions {
+        // Keeps the fence counter at least as long as the lock, even for an expiry of months.
+        let retention = Proposal::DEFAULT_RETENTION.max(expiry);
+        let options = LockOptions::new().expiry(expiry).fence_retention(retention);
+        // Waits longer for a file: a slow answer means a busy machine, and no other node could vote instead.
+        if self.is_local { options.timeout_factor(LOCAL_TIMEOUT_FACTOR) } else { options }
+    }
+
+    /// True if all nodes are files on this machine.
+    pub(crate) const fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    /// The number of nodes.
+    pub(crate) const fn size(&self) -> usize {
+        self.addresses.len()
+    }
+
+    /// The addresses of the nodes, without secrets.
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Where redsync looks for locks, for messages.
+    pub(crate) fn place(&self) -> String {
+        self.store.as_ref().map_or_else(|| self.addresses.join(", "), LocalStore::in_words)
+    }
+
+    /// Adds to `failure` where redsync has looked for the lock.
+    pub(crate) fn asked(&self, failure: Failure) -> Failure {
+        failure.with(&format!("; redsync asked {}", self.place())).fact("asked", json!(self.addresses))
+    }
+
+    /// Where the leases of these nodes are from.
+    pub(crate) fn origin(&self) -> Origin {
+        Origin::of(&self.addresses)
+    }
+
+    /// Returns `expiry` if the restart guard is on.
+    pub(crate) fn restart_guard_for(&self, expiry: Duration) -> Option<Duration> {
+        self.redsync.has_restart_guard().then_some(expiry)
+    }
+
+    /// Warns about nodes that are unfit to hold locks. The answers are known from connecting, so this sends
+    /// no request.
+    pub(crate) async fn report_health_warnings(&self, report: &Report) {
+        for warning in self.redsync.health_warnings().await.unwrap_or_default() {
+            report.warning("unfit_node", &warning.to_string());
+        }
+    }
+
+    /// Fails if two URLs lead to the same server, because it would vote twice. The attempt itself reports
+    /// other errors.
+    ///
+    /// Does not wait for a hung node. Such a node votes only after it has proved that it is a different
+    /// server.
+    async fn refuse_duplicates(&mut self) -> Result<(), Failure> {
+        if self.size() == 1 {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let checked = self.redsync.check_nodes().await;
+        self.answer_time = Some(began.elapsed());
+        match checked {
+            Err(error @ Error::DuplicateNode { .. }) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// How long unfinished releases may delay the end of redsync: as long as the nodes took to answer at the
+    /// start. Every release has been sent by then, except to nodes without a connection. Leases that remain
+    /// expire.
+    pub(crate) fn drain_limit(&self) -> Duration {
+        const LEAST: Duration = Duration::from_millis(25);
+        const MOST: Duration = Duration::from_millis(500);
+        self.answer_time.map_or(MOST, |after| after.clamp(LEAST, MOST))
+    }
+}
+
+/// True if the user has named the nodes of this command, or its store.
+pub(crate) fn are_named(given: &Global) -> bool {
+    Inherited::by(given).is_none() && !matches!(nodes(given), Ok(Nodes::User))
+}
+
+/// Fails for a node that no other command could see.
+pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
+    if !url.trim_start().to_ascii_lowercase().starts_with("memory:") {
+        return Ok(());
+    }
+    let url = redacted(url);
+    Err(Failure::usage(format!(
+        "node {url} exists only within one process; use sqlite:///PATH to lock on one machine"
+    )))
+}
+
+/// Returns whether the votes of restarted nodes do not count. `None` means the default, which depends on the number of
+/// nodes.
+pub(crate) fn restart_guard(given: &Global) -> Result<Option<bool>, Failure> {
+    let switch = match given.restart_guard {
+        None => switch_from_environment(RESTART_GUARD)?
+            .or_else(|| Inherited::by(given).and_then(|inherited| inherited.restart_guard)),
+        given => given,
+    };
+    Ok(switch.map(|switch| switch == Switch::On))
+}
+
+/// The command line overrides the environment. Contradictory variables are an error.
+pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
+    match (given.nodes.is_empty(), given.machine) {
+        (false, true) => return Err(Failure::usage("--machine and --node cannot be used together")),
+        (false, false) => {
+            let one = |text: &String| match node_list::one(text) {
+                Ok(url) => Ok(url.to_owned()),
+                Err(reason) => Err(Failure::usage(format!("--node {}: {reason}", redacted(text)))),
+            };
+            return given.nodes.iter().map(one).collect::<Result<_, _>>().map(Nodes::Urls);
+        }
+        (true, true) => return Ok(Nodes::Machine),
+        (true, false) => {}
+    }
+    let inherited = Inherited::from_environment().map(|inherited| inherited.variable);
+    match (urls_from_environment()?, machine_from_environment()?) {
+        // The variable that redsync set gives way to the user's own.
+        (Some(_), true) if inherited == Some(NODES) => Ok(Nodes::Machine),
+        (Some(urls), true) if inherited == Some(MACHINE) => Ok(Nodes::Urls(urls)),
+        (Some(_), true) => Err(Failure::usage(format!(
+            "{NODES} and {MACHINE} are both set; unset one of them, or use --node or --machine"
+        ))),
+        (Some(urls), false) => Ok(Nodes::Urls(urls)),
+        (None, true) => Ok(Nodes::Machine),
+        (None, false) => Ok(Nodes::User),
+    }
+}
+
+/// The variables to set for the command of `run` with these arguments. Those with `None` are to be removed.
+pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
+    let (variable, other, value) = match nodes(given) {
+        Ok(Nodes::Urls(urls)) if !given.nodes.is_empty() => {
+            let value = urls.join(",");
+            // An address that the variable cannot hold is not passed on.
+            if node_list::split(&value).as_deref() != Ok(&urls.iter().map(String::as_str).collect::<Vec<_>>())
+            {
+                return Vec::new();
+            }
+            (NODES, MACHINE, value)
+        }
+        Ok(Nodes::Machine) if given.machine => (MACHINE, NODES, "1".to_owned()),
+        _ => return Vec::new(),
+    };
+    let former = Inherited::from_environment().map(|inherited| inherited.variable);
+    let is_users = |variable: &str| former != Some(variable) && inherited::is_set(variable);
+    if is_users(variable) || is_users(other) {
+        return Vec::new();
+    }
+    let mut passed_on = json!({ variable: inherited::mark_of(&value) });
+    if let Some(switch) = given.restart_guard {
+        passed_on["restart_guard"] = json!(if switch == Switch::On { "on" } else { "off" });
+    }
+    if let Some(expiry) = given.max_expiry {
+        passed_on["max_expiry_ms"] = millis(expiry);
+    }
+    vec![(variable, Some(value)), (other, None), (inherited::VARIABLE, Some(passed_on.to_string()))]
+}
+
+/// Returns `None` if the variable is not set. An empty value is an error: a script probably uses an unset
+/// variable, and a local lock would not exclude other machines.
+fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
+    let text = match env::var(NODES) {
+        Ok(text) => text,
+        Err(env::VarError::NotPresent) => return Ok(None),
+        // Does not show the text, because it may contain a password.
+        Err(env::VarError::NotUnicode(_)) => {
+            return Err(Failure::usage(format!("{NODES} is not valid UTF-8")));
+        }
+    };
+    let urls = node_list::split(&text).map_err(|reason| Failure::usage(format!("{NODES}: {reason}")))?;
+    if urls.is_empty() {
+        return Err(Failure::usage(format!(
+            "{NODES} is set but names no node; set it to URLs, such as redis://HOST1,redis://HOST2,redis://HOST3, or \
+             unset it to lock on this machine only"
+        )));
+    }
+    Ok(Some(urls.into_iter().map(str::to_owned).collect()))
+}
+
+/// True if all nodes are files on this machine.
+fn are_files(urls: &[String]) -> bool {
+    let is_file = |url: &String| url.trim_start().to_ascii_lowercase().starts_with("sqlite:");
+    urls.iter().all(is_file)
+}
+
+fn machine_from_environment() -> Result<bool, Failure> {
+    let Some(value) = env::var_os(MACHINE) else { return Ok(false) };
+    match value.to_str() {
+        Some("" | "0") => Ok(false),
+        Some("1") => Ok(true),
+        _ => Err(Failure::usage(format!("{MACHINE} is {value:?}; it must be 1 or 0"))),
+    }
+}
+
+/// Returns the longest expiry of any client, from the command line or else from the environment.
+pub(crate) fn max_expiry(given: &Global) -> Result<Option<Duration>, Failure> {
+    if given.max_expiry.is_some() {
+        return Ok(given.max_expiry);
+    }
+    let Some(value) = env::var_os(MAX_EXPIRY).filter(|value| !value.is_empty()) else {
+        return Ok(Inherited::by(given).and_then(|inherited| inherited.max_expiry));
+    };
+    let parsed = duration::parse(&value.to_string_lossy());
+    parsed.map(Some).map_err(|error| Failure::usage(format!("{MAX_EXPIRY}: {error}")))
+}
+
+fn switch_from_environment(variable: &str) -> Result<Option<Switch>, Failure> {
+    let Some(value) = env::var_os(variable).filter(|value| !value.is_empty()) else { return Ok(None) };
+    let value = value.to_string_lossy();
+    let switch = Switch::from_str(&value, false).ok();
+    switch.map(Some).ok_or_else(|| Failure::usage(format!("{variable} is {value:?}; it must be on or off")))
+}
+
+/// A file on a busy disk may take longer than a server.
+pub(crate) const LOCAL_TIMEOUT_FACTOR: f64 = 0.25;
+
+#[cfg(test)]
+mod tests {
+    use super::are_files;
+
+    #[test]
+    fn nodes_are_local_if_all_of_them_are_files() {
+        let are_files = |urls: &[&str]| are_files(&urls.iter().map(ToString::to_string).collect::<Vec<_>>());
+        assert!(are_files(&["sqlite:///a"]) && are_files(&[" SQLite:///a", "sqlite:///b?mode=0660"]));
+        assert!(!are_files(&["redis://a"]) && !are_files(&["sqlite:///a", "redis://a"]));
+    }
+}

@@ -1,0 +1,107 @@
+//! Names of locks as people read and type them.
+
+use std::io::{self, IsTerminal};
+
+use redsync::Lease;
+
+use crate::report::Report;
+use crate::text::lease_text::bare;
+
+/// `name` as text that works as input: at a terminal as one word of a shell, else as it is. A name with hidden characters is a word of a
+/// shell everywhere, because it would break the line or change the terminal.
+pub(crate) fn shown(name: &str) -> String {
+    if name.chars().any(is_hidden) {
+        return format!("$'{}'", name.chars().map(escaped).collect::<String>());
+    }
+    if io::stdout().is_terminal() { quoted(name) } else { name.to_owned() }
+}
+
+/// `name` in quotes, if a shell would split or change it.
+fn quoted(name: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+,".contains(c);
+    match () {
+        () if name.chars().all(is_plain) => name.to_owned(),
+        () if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) => format!("\"{name}\""),
+        () => format!("'{}'", name.replace('\'', r"'\''")),
+    }
+}
+
+/// True if a terminal does not show `c` as a character of its own.
+fn is_hidden(c: char) -> bool {
+    // `escape_debug` leaves accents as they are, except at the beginning.
+    if c.is_ascii() { c.is_control() } else { format!("a{c}").escape_debug().count() > 2 }
+}
+
+/// `c` within `$'…'`.
+fn escaped(c: char) -> String {
+    match c {
+        '\\' | '\'' => format!("\\{c}"),
+        '\n' | '\r' | '\t' => c.escape_default().to_string(),
+        c if is_hidden(c) => c.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect(),
+        c => c.to_string(),
+    }
+}
+
+/// Tells the user if a name is probably not what was meant. redsync takes it nevertheless.
+pub(crate) fn report_doubts(names: &[&str], report: &Report) {
+    for name in names {
+        let meant = bare(name);
+        if let Ok(lease) = meant.parse::<Lease>() {
+            let lock = lease.name();
+            let message = format!(
+                "this lock's name is a lease of lock {lock:?}; only `extend` and `unlock` take a lease, others take the name"
+            );
+            report.note("lease_as_name", &message);
+        } else if meant != *name && !meant.is_empty() {
+            let message =
+                format!("lock {name:?} is not lock {meant:?}: blanks and quotes are part of a name");
+            report.to_people().note("unusual_name", &message);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_each_name_as_it_was() {
+        for name in [
+            "orders:42",
+            "{pool}:redsync:slot:0",
+            "it's",
+            "two  words",
+            " blanks ",
+            r"back\slash",
+            r#"a"b"#,
+            r#"it's "$HOME"!"#,
+            "*",
+            "~",
+            "a;b",
+            "é 名",
+            "#a",
+            "$(x)`y`",
+            "a&b",
+            "{a,b}",
+            "a=b",
+        ] {
+            let script = format!("printf %s {}", quoted(name));
+            let output = Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), name, "{script}");
+        }
+    }
+
+    #[test]
+    fn hidden_characters_are_shown_in_a_form_that_a_shell_reads() {
+        assert_eq!(shown("a\tb\r\n"), r"$'a\tb\r\n'");
+        for name in ["\u{1b}[31mred\r\n", "it's\t\\", "\u{202e}x\u{feff}7", "é\u{7}"] {
+            let script = format!("printf %s {}", shown(name));
+            assert!(!script.chars().any(char::is_control), "{script}");
+            let output = Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), name, "{script}");
+        }
+        assert_eq!(shown("it's e\u{301}"), "it's e\u{301}", "no terminal");
+    }
+}

@@ -1,0 +1,8 @@
+//! What a client concludes from the answers of nodes.
+
+pub mod course;
+pub mod leases;
+pub(crate) mod quarantine;
+pub(crate) mod quorum;
+pub(crate) mod retry;
+pub(crate) mod validity;

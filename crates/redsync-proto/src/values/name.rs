@@ -1,0 +1,220 @@
+//! The name of a lock.
+
+use alloc::format;
+use alloc::sync::Arc;
+use core::fmt;
+
+use crate::InvalidOption;
+
+/// The name of a lock: any non-empty text of up to 1 KiB without a [reserved part](LockName::RESERVED). On a server it is the
+/// key, as it stands.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LockName(Arc<str>);
+
+impl LockName {
+    /// The longest name, in bytes.
+    pub const MAX_BYTES: usize = 1024;
+
+    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it, under keys with these
+    /// parts; a lock of such a name would overwrite them. Only the locks of a [semaphore](LockName::slot) have such names.
+    pub const RESERVED: [&'static str; 2] = ["}:redsync:", ":redsync:tagged:"];
+
+    /// Takes `name` as a lock's name.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] when it is empty, longer than [`LockName::MAX_BYTES`], or contains one of [`LockName::RESERVED`].
+    pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidOption> {
+        let name = name.as_ref();
+        let reserved = Self::RESERVED.iter().find(|part| name.contains(**part));
+        if let Some(part) = reserved.filter(|_| part_of(name).is_none()) {
+            let reason = format!(
+                "it contains {part:?}; under such keys a server keeps the queue and the fence counter of another lock"
+            );
+            return Err(InvalidOption::new("name", reason));
+        }
+        match name.len() {
+            0 => Err(InvalidOption::new("name", "it is empty")),
+            bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
+                "name",
+                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
+            )),
+            _ => Ok(Self(name.into())),
+        }
+    }
+
+    /// The name's text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the first `{` and the next
+    /// `}`.
+    pub fn has_hash_tag(&self) -> bool {
+        has_hash_tag(&self.0)
+    }
+}
+
+/// The locks of the semaphore with this name. All their keys have the same hash tag.
+impl LockName {
+    /// The lock of slot `number`, from 0 on.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the name leaves no room for it.
+    pub fn slot(&self, number: u32) -> Result<Self, InvalidOption> {
+        self.part(&format!("{SLOT}{number}"))
+    }
+
+    /// The lock that says how many slots there are.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the name leaves no room for it.
+    pub fn slots_mark(&self) -> Result<Self, InvalidOption> {
+        self.part(MARK)
+    }
+
+    /// The number of the slot, if this is the lock of one.
+    pub fn slot_number(&self) -> Option<u32> {
+        part_of(self.as_str())?.strip_prefix(SLOT)?.parse().ok()
+    }
+
+    fn part(&self, part: &str) -> Result<Self, InvalidOption> {
+        Self::new(match self.has_hash_tag() {
+            true => format!("{self}{AFTER_TAGGED}{part}"),
+            false => format!("{{{self}{AFTER_NAME}{part}"),
+        })
+    }
+}
+
+/// Which lock of a semaphore has this name, if it is one. The request to release a slot is one, too.
+fn part_of(name: &str) -> Option<&str> {
+    let untagged = name.strip_prefix('{').and_then(|name| name.split_once(AFTER_NAME));
+    let untagged = untagged.filter(|(semaphore, _)| !has_hash_tag(semaphore));
+    let tagged = name.split_once(AFTER_TAGGED).filter(|(semaphore, _)| has_hash_tag(semaphore));
+    let is_part = |(semaphore, part): &(&str, &str)| {
+        let slot = part.split_once(ASKED).filter(|(_, hash)| is_hash(hash)).map_or(*part, |(slot, _)| slot);
+        let number = slot.strip_prefix(SLOT).and_then(|number| number.parse::<u32>().ok());
+        let is_slot = number.is_some_and(|number| slot == format!("{SLOT}{number}"));
+        let is_own =
+            !semaphore.is_empty() && !LockName::RESERVED.iter().any(|reserved| semaphore.contains(reserved));
+        is_own && (is_slot || *part == MARK)
+    };
+    untagged.into_iter().chain(tagged).find(is_part).map(|(_, part)| part)
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+const AFTER_NAME: &str = LockName::RESERVED[0];
+const AFTER_TAGGED: &str = LockName::RESERVED[1];
+const SLOT: &str = "slot:";
+const MARK: &str = "slots";
+/// Between a lock's name and the hash of its holder's token, in the name of a request to release the lock.
+const ASKED: &str = ":asked:";
+
+/// True if only a part of the key determines its slot: the text between the first `{` and the next `}`,
+/// unless it is empty. Redis Cluster specification, "Hash tags".
+fn has_hash_tag(key: &str) -> bool {
+    // A plain loop, because names are short and each request asks this.
+    let mut rest = key.bytes().skip_while(|byte| *byte != b'{').skip(1);
+    let is_empty = rest.next().is_none_or(|first| first == b'}');
+    !is_empty && rest.any(|byte| byte == b'}')
+}
+
+/// The name as it is, without quotes.
+impl fmt::Display for LockName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Debug for LockName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.0, f)
+    }
+}
+
+impl AsRef<str> for LockName {
+    fn as_ref(&self) -> &str {
+        &self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_neither_empty_nor_longer_than_a_kibibyte() {
+        assert_eq!(LockName::new("").unwrap_err().to_string(), "invalid name: it is empty");
+        let message = LockName::new("n".repeat(1025)).unwrap_err().to_string();
+        assert_eq!(message, "invalid name: it has 1025 bytes; the most is 1024");
+        assert!(LockName::new("n".repeat(1024)).is_ok());
+    }
+
+    #[test]
+    fn a_name_that_other_locks_use_for_their_own_keys_is_refused_with_the_reason() {
+        for (name, part) in [
+            ("{x}:redsync:line", "}:redsync:"),
+            ("{x}:redsync:fence", "}:redsync:"),
+            ("{a}:1:redsync:tagged:line", ":redsync:tagged:"),
+            ("{x}:redsync:redsync:grants:1", "}:redsync:"),
+        ] {
+            let message = LockName::new(name).unwrap_err().to_string();
+            let said = format!(
+                "invalid name: it contains {part:?}; under such keys a server keeps the queue and the fence counter of another lock"
+            );
+            assert_eq!(message, said, "{name}");
+        }
+        for name in
+            ["redsync:line", "x:redsync:fence", "{x}:redsync", "redsync:tagged:line", "redsync:grants:x"]
+        {
+            assert!(LockName::new(name).is_ok(), "{name}");
+        }
+    }
+
+    #[test]
+    fn each_slot_is_a_lock_with_a_name_of_its_own() {
+        for (semaphore, slot, mark) in [
+            ("render", "{render}:redsync:slot:3", "{render}:redsync:slots"),
+            ("a}b", "{a}b}:redsync:slot:3", "{a}b}:redsync:slots"),
+            ("{x}", "{x}:redsync:tagged:slot:3", "{x}:redsync:tagged:slots"),
+            ("{x}:1", "{x}:1:redsync:tagged:slot:3", "{x}:1:redsync:tagged:slots"),
+        ] {
+            let semaphore = LockName::new(semaphore).unwrap();
+            assert_eq!(semaphore.slot(3).unwrap().as_str(), slot);
+            assert_eq!(semaphore.slots_mark().unwrap().as_str(), mark);
+            assert_eq!(semaphore.slot(3).unwrap().slot_number(), Some(3));
+            assert_eq!(
+                (semaphore.slot_number(), semaphore.slots_mark().unwrap().slot_number()),
+                (None, None)
+            );
+        }
+        let request = LockName::new("{render}:redsync:slot:3:asked:0123456789abcdef").unwrap();
+        assert_eq!(request.slot_number(), None);
+        let long = LockName::new("n".repeat(LockName::MAX_BYTES)).unwrap();
+        assert!(long.slot(3).is_err());
+    }
+
+    #[test]
+    fn no_other_name_with_a_reserved_part_is_a_lock() {
+        for name in [
+            "{x}:redsync:slot:03",
+            "{x}:redsync:slot:+3",
+            "{x}:redsync:slot:",
+            "{x}:redsync:slots:1",
+            "{x}:redsync:slot:1:asked:line",
+            "{x}:redsync:slots:asked:0123456789abcdef",
+            "{}:redsync:slot:1",
+            "x:redsync:tagged:slot:1",
+            "{{x}:redsync:slot:1}:redsync:slot:1",
+            "{x}:redsync:slot:1:redsync:tagged:slot:1",
+            "{x}:redsync:slot:1:redsync:tagged:line",
+        ] {
+            assert!(LockName::new(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The background work of each [`Redsync`](crate::Redsync).
+
+mod driver;
+mod keeper;
+mod outside;
+mod queue;
+mod tasks;
+mod tickets;
+mod waiters;
+
+pub(crate) use self::keeper::{Deadline, Due, KEEPER_PATIENCE, Keeper, Kept, Untold};
+pub(crate) use self::queue::Waiter;
+pub(crate) use self::tasks::TaskTracker;
+pub(crate) use self::tickets::Tickets;
+pub(crate) use self::waiters::Waiters;

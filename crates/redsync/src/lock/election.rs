@@ -1,0 +1,200 @@
+//! An election: the exclusive lock of a name, seen as an office. Its holder leads, its fence is the term, and its owner label is
+//! what the others learn of the leader.
+//!
+//! So the nodes need no key and no request for it. `observer` asks them who leads.
+
+mod observer;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::observer::{Leader, LeaderState, Observer};
+use crate::error::{Error, ErrorKind, Lost};
+use crate::lock::guard::Guard;
+use crate::lock::mutex::Mutex;
+use crate::options::{LockOptions, option_methods};
+use crate::protocol::Fence;
+use crate::redsync::Redsync;
+
+/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate leads at a time.
+///
+/// [`lead`](Election::lead) does the work of a leader whenever this process leads. [`observe`](Election::observe) tells any process who
+/// leads, without taking part.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// let election = redsync.election("scheduler").owner("10.0.0.7:8080");
+/// let planned = election.lead(|leadership| async move {
+///     println!("leads in term {}", leadership.term());
+///     "planned" // … work, usually for ever …
+/// });
+/// assert_eq!(planned.await?, "planned");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128 bytes without blanks.
+///
+/// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the same options. Do not use the
+/// name for other work: its holder would count as the leader.
+///
+/// **Do not** elect a leader to divide work: take a lock for each part instead. Nor to protect data alone: a paused leader can still
+/// write after its term, unless the resource compares [terms](Leadership::term).
+#[derive(Clone, Debug)]
+pub struct Election {
+    redsync: Redsync,
+    pub(crate) mutex: Mutex<Fence>,
+}
+
+option_methods!([] Election, mutex.options);
+
+impl Redsync {
+    /// The election called `name`: any text that can name a [mutex](Redsync::mutex).
+    ///
+    /// This asks no node. A wrong name is an error when the election is first used.
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        Election { redsync: self.clone(), mutex: self.mutex(name).fenced() }
+    }
+}
+
+impl Election {
+    /// How long a candidate pauses if no majority of nodes answers.
+    const PAUSE: Duration = Duration::from_secs(1);
+
+    /// The same election with `options` in place of all its options.
+    #[must_use]
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { mutex: self.mutex.with(options), ..self }
+    }
+
+    /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
+    ///
+    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by default.
+    ///
+    /// # Errors
+    ///
+    /// As [`Mutex::lock`](crate::Mutex::lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The candidate then leaves the queue.
+    pub async fn campaign(&self) -> Result<Leadership, Error> {
+        Ok(Leadership { guard: self.mutex.lock().await? })
+    }
+
+    /// Does `work` while this candidate leads, and returns its result.
+    ///
+    /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then starts anew, in a new term. So its
+    /// start and its end are the events of a leader: no end comes without a start. When `work` returns, the next candidate leads.
+    ///
+    /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has returned or was dropped, and after a
+    /// loss the nodes wait for a little longer than the leader. This has two limits:
+    ///
+    /// * `work` cannot be interrupted between two of its own await points. Blocking code goes on after the term. Check
+    ///   [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
+    /// * Tasks that `work` has spawned do not end with it. Own them in a [`JoinSet`](tokio::task::JoinSet), which ends them when it is
+    ///   dropped. A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or the lock is lost.
+    ///
+    /// An outage of the nodes does not end the call: the candidate tries again until a majority answers.
+    ///
+    /// # Errors
+    ///
+    /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. [`Error::NoQuorum`] then means that a person has to change something
+    /// first; see [`Error::remedy`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`, and then releases the lock.
+    pub async fn lead<W: Future>(
+        &self,
+        mut work: impl FnMut(Arc<Leadership>) -> W,
+    ) -> Result<W::Output, Error> {
+        loop {
+            let leadership = match self.campaign().await {
+                Ok(leadership) => Arc::new(leadership),
+                Err(error) if is_outage(&error) => {
+                    let clock = &self.mutex.core.clock;
+                    clock.sleep_until(clock.now() + Self::PAUSE).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
+            if let Ok(output) = leadership.run(work(Arc::clone(&leadership))).await {
+                if let Some(leadership) = Arc::into_inner(leadership) {
+                    // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+                    let _ = leadership.resign().await;
+                }
+                return Ok(output);
+            }
+        }
+    }
+
+    /// An [`Observer`], which tells who leads. It takes no part in the election.
+    pub fn observe(&self) -> Observer {
+        Observer::new(self.redsync.clone(), self.mutex.name())
+    }
+}
+
+/// True if a later campaign may succeed without a change by a person.
+fn is_outage(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::ValidityExhausted) && error.remedy().is_none()
+}
+
+/// The right to lead for one term: what [`Election::campaign`] returns. It renews itself until it is dropped.
+///
+/// A dropped leadership ends in the background. End the work first: the next candidate may lead at once.
+#[must_use = "a leadership that is dropped ends"]
+pub struct Leadership {
+    pub(crate) guard: Guard<Fence>,
+}
+
+impl Leadership {
+    /// The number of this term. It is larger than that of every earlier leader; see [`Guard::fence`](crate::Guard::fence).
+    ///
+    /// Send it to each resource that the leader changes. A resource that compares terms can reject the late write of a former leader.
+    pub const fn term(&self) -> Fence {
+        self.guard.fence()
+    }
+
+    /// The lock behind the leadership. It tells when the leadership [is lost](crate::Guard::lost), and how long it
+    /// [lasts](crate::Guard::remaining).
+    pub const fn guard(&self) -> &Guard<Fence> {
+        &self.guard
+    }
+
+    /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see [`Guard::run`](crate::Guard::run).
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the leadership is lost before `work` completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`. The leadership goes on.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
+        self.guard.run(work).await
+    }
+
+    /// Ends the leadership. The next candidate leads after one round trip.
+    ///
+    /// # Errors
+    ///
+    /// As [`Guard::unlock`](crate::Guard::unlock).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The hand-over goes on in the background.
+    pub async fn resign(self) -> Result<(), Error> {
+        self.guard.unlock().await
+    }
+}
+
+impl fmt::Debug for Leadership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leadership").field("term", &self.term()).field("guard", &self.guard).finish()
+    }
+}

@@ -1,0 +1,400 @@
+//! A held lock.
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tracing::Instrument;
+
+use crate::clock::until;
+use crate::error::{Error, Lost};
+use crate::events;
+use crate::leases::{Closing, LeaseSet, Standing};
+use crate::lock::fenced::MaybeFence;
+use crate::lock::lease::Lease;
+use crate::lock::lost::{LostSignal, at_risk};
+use crate::look::release_request::{ReleaseRequest, release_requested};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
+
+/// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until it is dropped.
+///
+/// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes on time, by the local
+/// clock, even if all servers hang. Loss is final: lock again to go on.
+///
+/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped guard releases in the
+/// background, without blocking. [`into_lease`](Guard::into_lease) hands the lock to another process instead.
+///
+/// **Runtime.** Renewal needs a tokio runtime that runs. A current-thread runtime that only runs inside short `block_on`
+/// calls renews nothing in between. Use a multi-thread runtime there, or `redsync::blocking`.
+///
+/// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`. [`run`](Guard::run) the work under
+/// the guard, or check [`is_valid`](Guard::is_valid) before each critical step. For certainty, let the resource compare
+/// [fences](crate::Mutex::fenced).
+///
+/// `Guard` is the guard of a lock without fences. `Guard<Fence>` also has [`fence`](Guard::fence).
+#[must_use = "a guard that is dropped releases its lock"]
+pub struct Guard<F = ()> {
+    pub(crate) leases: Arc<LeaseSet>,
+    releases_on_drop: bool,
+    /// True if an event said that the lock was acquired, and none has said yet how it ended.
+    owes_event: bool,
+    fence: F,
+}
+
+impl Guard {
+    pub(crate) fn new(leases: Arc<LeaseSet>) -> Self {
+        Self { leases, releases_on_drop: true, owes_event: false, fence: () }
+    }
+
+    /// Takes back what a failed attempt was granted. Returns when that is done, or after the time that is left and a short
+    /// grace. Nodes that do not hang need no longer; for the others, the background goes on.
+    pub(crate) async fn give_back(mut self, at_most: Duration) {
+        let clock = &*self.leases.core.clock;
+        let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
+        // Boxed, to keep the future small for callers that get the lock.
+        self.releases_on_drop = Box::pin(until(clock, end, self.leases.undo())).await.is_none();
+    }
+
+    /// When the client began to ask for the lock.
+    pub(crate) fn asked(&self) -> Instant {
+        self.leases.drawn
+    }
+
+    /// The same guard with the fence that the nodes agreed on, if `F` has one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOption`] if `F` needs a fence and there is none. The lock is released.
+    pub(crate) fn fenced<F: MaybeFence>(self) -> Result<Guard<F>, Error> {
+        let fence = F::of(self.leases.fence())?;
+        Ok(self.with_fence(fence))
+    }
+}
+
+impl<F> Guard<F> {
+    /// The same guard with `fence` for its fence.
+    pub(crate) fn with_fence<G>(mut self, fence: G) -> Guard<G> {
+        // Dropping `self` here must not release.
+        let releases_on_drop = std::mem::take(&mut self.releases_on_drop);
+        Guard { leases: Arc::clone(&self.leases), releases_on_drop, owes_event: self.owes_event, fence }
+    }
+
+    /// The caller has the guard from here on, so that its end is an event.
+    pub(crate) fn announced(mut self) -> Self {
+        self.owes_event = true;
+        self
+    }
+
+    /// The lock's name. Go's redsync: `Mutex.Name`.
+    pub fn name(&self) -> &LockName {
+        &self.leases.config.claim.name
+    }
+
+    /// The token of this acquisition: the value of the key on each node. Go's redsync: `Mutex.Value`.
+    pub fn token(&self) -> &Token {
+        &self.leases.config.claim.token
+    }
+
+    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its [`Redsync`](crate::Redsync).
+    /// Each renewal moves it. Go's redsync: `Mutex.Until`.
+    pub fn valid_until(&self) -> Instant {
+        self.leases.valid_until().unwrap_or_default()
+    }
+
+    /// True if the guard is exclusive now. It compares the local clock and asks no node. Once false, it stays false.
+    /// Go's redsync: `Mutex.Valid`.
+    pub fn is_valid(&self) -> bool {
+        self.leases.is_valid()
+    }
+
+    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
+    pub fn remaining(&self) -> Duration {
+        self.leases.remaining()
+    }
+
+    /// A future that completes when the guard is no longer exclusive: when it is lost, released or handed on.
+    ///
+    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and awaited in any task.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("report").lock().await?;
+    /// tokio::select! {
+    ///     lost = guard.lost() => eprintln!("stopping: {lost}"),
+    ///     () = async { /* … work … */ } => guard.unlock().await?,
+    /// }
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lost(&self) -> LostSignal {
+        LostSignal::new(Arc::clone(&self.leases))
+    }
+
+    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last renewal has failed.
+    /// So there is time to stop cleanly, to save a state or to finish a step.
+    ///
+    /// It also completes if that much is left and no renewal will follow: because of [`renew(false)`](crate::Mutex::renew) or
+    /// [`max_hold`](crate::Mutex::max_hold). It completes at the end of the guard at the latest. A later renewal may still succeed;
+    /// `at_risk` then starts anew. **Do not** use it in place of [`lost`](Guard::lost): a lock can be lost without a warning, if a
+    /// majority of nodes denies it, or if the machine was suspended.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # use redsync::Lost;
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("report").lock().await?;
+    /// let rows = 0..3;
+    /// guard.run(async {
+    ///     let mut at_risk = std::pin::pin!(guard.at_risk());
+    ///     for row in rows {
+    ///         tokio::select! {
+    ///             biased;
+    ///             () = &mut at_risk => break, // saves what it has
+    ///             () = async { /* … writes a row … */ } => {}
+    ///         }
+    ///     }
+    /// }).await?;
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
+        at_risk(Arc::clone(&self.leases))
+    }
+
+    /// A future that completes when somebody asks to release the lock, by [`Mutex::request_release`](crate::Mutex::request_release)
+    /// or `redsync ask`. It is up to the holder what it does then.
+    ///
+    /// While it is awaited, it asks all nodes once a second. It never completes once the guard has ended, so await
+    /// [`lost`](Guard::lost) beside it.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("index").lock().await?;
+    ///
+    /// let mutex = redsync.mutex("index").owner("ops-1");
+    /// let holder = redsync.inspect("index").await?.holder().expect("the lock is held");
+    /// mutex.request_release(&holder, "deploy").await?;
+    ///
+    /// assert_eq!(guard.release_requested().await.to_string(), "ops-1 asks to release the lock: deploy");
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
+        release_requested(self.leases())
+    }
+
+    /// Runs `work` while the guard is exclusive, and drops it when the guard is lost.
+    ///
+    /// The guard checks the clock before each poll of `work`. After the process or the machine was suspended for too long,
+    /// `work` is therefore not polled again. It cannot be interrupted between two of its own await points.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("report").lock().await?;
+    /// let report = guard.run(async { "report" }).await?;
+    /// # assert_eq!(report, "report");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the guard is lost before `work` completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`. The guard stays valid.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
+        let mut work = pin!(work);
+        let mut lost = pin!(self.lost());
+        poll_fn(|context| {
+            // SAFETY RULE (protocol §8): the clock first, and the work only after it.
+            if let Poll::Ready(lost) = lost.as_mut().poll(context) {
+                return Poll::Ready(Err(lost));
+            }
+            match work.as_mut().poll(context) {
+                Poll::Pending => Poll::Pending,
+                Poll::Ready(output) if self.is_valid() => Poll::Ready(Ok(output)),
+                // The work completed, but only after the lock had ended.
+                Poll::Ready(_) => Poll::Ready(Err(self.leases.lost())),
+            }
+        })
+        .await
+    }
+
+    /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
+    ///
+    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long step, or if the
+    /// lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the [`Mutex`](crate::Mutex).
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Lost`] if the guard is already lost. No node is asked. Lock again to go on.
+    /// * [`Error::AlreadyExpired`] if the lease is gone on a majority of nodes.
+    /// * [`Error::Taken`] if other clients have the lock on too many nodes.
+    /// * [`Error::NoQuorum`] if too many nodes fail.
+    ///
+    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be tried again.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The guard then counts on the earlier of the old and the new end.
+    pub async fn extend(&self) -> Result<(), Error> {
+        self.leases.extend(self.leases.config.timing.expiry).await
+    }
+
+    /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
+    ///
+    /// Clients that wait for the lock know only their own expiry. Their [restart guard](crate::Mutex::restart_guard) does not
+    /// cover a longer lease on a node that restarts.
+    ///
+    /// # Errors
+    ///
+    /// As [`extend`](Guard::extend), and [`Error::InvalidOption`] for an expiry outside its range.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`extend`](Guard::extend).
+    pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
+        self.leases.extend(Expiry::new(expiry)?).await
+    }
+
+    /// Releases the lock. An error means that the lock ended before. Go's redsync: `Mutex.Unlock`.
+    ///
+    /// Completes as soon as a majority of nodes has released. The background asks the others until their leases expire. A
+    /// program that is about to exit gives the background time with [`Redsync::drain`](crate::Redsync::drain).
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Lost`] if the guard was lost before. The background releases what is left of the leases.
+    /// * [`Error::AlreadyExpired`] if the lease was gone on a majority of nodes.
+    /// * [`Error::Taken`] if it was gone, and another client has the lock on a node. That lease stays.
+    /// * [`Error::NoQuorum`] if too many nodes fail. The lock ends when they return, or when it expires.
+    ///
+    /// In each case the caller has nothing left to do.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The release goes on in the background.
+    pub async fn unlock(mut self) -> Result<(), Error> {
+        if self.leases.config.options().hold_at_least.is_some() {
+            self.leases.core.attend_caller()?;
+            if let Some(closing) = self.leases.begin_closing() {
+                // Boxed, because few locks are kept closed.
+                return Box::pin(self.close(closing)).await;
+            }
+        }
+        let result = match self.leases.standing() {
+            // What is left of it is released when this guard is dropped, unless it has a lock delay.
+            Standing::Lost => {
+                let lost = self.leases.lost();
+                self.releases_on_drop = !self.leases.stays_closed();
+                Err(Error::Lost(lost))
+            }
+            Standing::Held | Standing::Released => {
+                let span = tracing::debug_span!("unlock", lock = %self.name());
+                let result = self.leases.release().instrument(span).await;
+                // Outside of a runtime nothing was begun; the background does it, as for a guard that is dropped.
+                self.releases_on_drop = matches!(result, Err(Error::Runtime { .. }));
+                result
+            }
+        };
+        self.owes_event = false;
+        events::released(self.name(), result.as_ref());
+        result
+    }
+
+    /// Waits until the nodes keep the lock closed for the rest of its time.
+    async fn close(mut self, closing: Closing) -> Result<(), Error> {
+        (self.releases_on_drop, self.owes_event) = (false, false);
+        let (sender, outcome) = oneshot::channel();
+        let name = self.name().clone();
+        closing.run(move |closed| {
+            events::released(&name, closed.as_ref());
+            // The caller may have dropped its future.
+            let _ = sender.send(closed);
+        });
+        outcome.await.unwrap_or_else(|_| {
+            Err(Error::Runtime { reason: "the tokio runtime that releases the lock has ended".into() })
+        })
+    }
+
+    /// The lock as a value. Another process can [adopt](crate::Mutex::adopt) it after this guard
+    /// [hands it on](Guard::into_lease).
+    pub fn lease(&self) -> Lease {
+        let leases = &self.leases;
+        Lease::new(&leases.config.claim, leases.expiry(), leases.pending_expiry(), leases.fence())
+            .with_lock_delay(leases.config.options().lock_delay.unwrap_or_default())
+    }
+
+    /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or release the lock by
+    /// this lease. Otherwise the lock expires.
+    pub fn into_lease(mut self) -> Lease {
+        self.releases_on_drop = false;
+        self.leases.hand_on();
+        events::handed_on(self.name());
+        self.lease()
+    }
+
+    pub(crate) fn leases(&self) -> Arc<LeaseSet> {
+        Arc::clone(&self.leases)
+    }
+}
+
+impl Guard<Fence> {
+    /// This holder's number. It is larger than that of every earlier fenced holder, as long as the nodes keep their counters.
+    /// `docs/safety.md` in the repository says what holds if they do not.
+    ///
+    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it has seen.
+    /// Extending and renewing keep the fence.
+    pub const fn fence(&self) -> Fence {
+        self.fence
+    }
+}
+
+/// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
+impl From<Guard<Fence>> for Guard {
+    fn from(guard: Guard<Fence>) -> Self {
+        guard.with_fence(())
+    }
+}
+
+impl<F> Drop for Guard<F> {
+    fn drop(&mut self) {
+        match (self.releases_on_drop, self.owes_event) {
+            (true, true) => self.leases.abandon_guard(),
+            (true, false) => self.leases.abandon(),
+            (false, _) => {}
+        }
+    }
+}
+
+impl<F> fmt::Debug for Guard<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Guard")
+            .field("name", self.name())
+            .field("token", self.token())
+            .field("remaining", &self.remaining())
+            .finish_non_exhaustive()
+    }
+}
+
+/// How long a failed attempt waits for its leases to be released, even if the caller's time is up.
+const RELEASE_GRACE: Duration = Duration::from_millis(20);

@@ -1,0 +1,365 @@
+//! A lock by name, and the ways to acquire it.
+
+use std::future::Future;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::Instrument;
+
+use crate::background::Waiters;
+use crate::error::{Error, NodeError};
+use crate::events;
+use crate::leases::{Core, LeaseSet};
+use crate::lock::fenced::MaybeFence;
+use crate::lock::guard::Guard;
+use crate::lock::lease::Lease;
+use crate::lock::polling::{poll, try_once};
+use crate::lock::waiting::wait_in_queue;
+use crate::options::{LockOptions, option_methods};
+use crate::protocol::{Fence, Instant, InvalidOption, LockName, OwnerLabel, Ticket};
+use crate::settings::Settings;
+use crate::wait::Way;
+
+/// A lock by name, with its options: what [`Redsync::mutex`](crate::Redsync::mutex) returns.
+///
+/// A `Mutex` holds nothing. Each acquisition returns its own [`Guard`], so tasks can share a `Mutex`. It is cheap to clone.
+/// Go's redsync: `Mutex` before it is locked.
+///
+/// The options have the same names as those of [`LockOptions`]. A wrong option or name is an error when the lock is first used.
+///
+/// `Mutex` gives plain guards. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`, whose guards have a
+/// [`fence`](Guard::fence).
+#[derive(Clone, Debug)]
+pub struct Mutex<F = ()> {
+    pub(crate) core: Arc<Core>,
+    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) process: OwnerLabel,
+    /// Checked once, when the mutex is made. A wrong name is kept with its error, which the first use returns: so that
+    /// `redsync.mutex("orders:42").lock().await?` needs one `?`.
+    name: Result<LockName, (String, InvalidOption)>,
+    pub(crate) options: LockOptions,
+    /// True for a reader.
+    is_shared: bool,
+    fence: PhantomData<F>,
+}
+
+option_methods!([F] Mutex<F>, options);
+
+impl Mutex {
+    pub(crate) fn new(waiters: Arc<Waiters>, process: OwnerLabel, name: &str) -> Self {
+        let core = Arc::clone(&waiters.core);
+        let name = LockName::new(name).map_err(|invalid| (name.to_owned(), invalid));
+        let options = LockOptions::new();
+        Self { core, waiters, process, name, options, is_shared: false, fence: PhantomData }
+    }
+
+    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier holder.
+    ///
+    /// A resource that compares fences can reject the late write of a paused holder. [`FenceCheck`](crate::FenceCheck) does
+    /// so inside one process, and `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. Most acquisitions
+    /// with a fence take no extra round trip.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let first = redsync.mutex("orders:42").fenced().lock().await?;
+    /// let fence = first.fence();
+    /// first.unlock().await?;
+    /// let second = redsync.mutex("orders:42").fenced().lock().await?;
+    /// assert!(fence < second.fence());
+    /// # second.unlock().await?;
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn fenced(self) -> Mutex<Fence> {
+        let Self { core, waiters, process, name, options, is_shared, fence: PhantomData } = self;
+        Mutex { core, waiters, process, name, options, is_shared, fence: PhantomData }
+    }
+}
+
+impl<F: MaybeFence> Mutex<F> {
+    /// The lock's name, as given. Go's redsync: `Mutex.Name`.
+    pub fn name(&self) -> &str {
+        match &self.name {
+            Ok(name) => name.as_str(),
+            Err((given, _)) => given,
+        }
+    }
+
+    /// The same lock for a reader: any number of readers hold it at once, but never beside a holder that does not share.
+    /// [`RwMutex`](crate::RwMutex) says more.
+    #[must_use]
+    pub fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// The same lock with `options` in place of all its options.
+    #[must_use]
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Acquires the lock. If it is taken, waits in the queue for as long as it takes; [`wait`](Mutex::wait) sets a limit or
+    /// another way to wait. Go's redsync: `Mutex.Lock`.
+    ///
+    /// All nodes order their queues by the callers' time of arrival, corrected by the nodes' clocks. Callers on different
+    /// machines that arrive within milliseconds of each other may be served in either order.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("orders:42").lock().await?;
+    /// // … the critical section …
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Taken`] if the limit is over and other clients have the lock.
+    /// * [`Error::NoQuorum`] if no majority of nodes answers for longer than the expiry or before the limit. It comes at once if
+    ///   waiting does not help, as with a wrong password; see [`Error::remedy`].
+    /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease is over when it arrives.
+    /// * [`Error::InvalidOption`] for a wrong option or name. No node is asked.
+    /// * [`Error::ShutDown`] after [`Redsync::shutdown`](crate::Redsync::shutdown).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
+    pub async fn lock(&self) -> Result<Guard<F>, Error> {
+        let settings = self.settings()?;
+        let began = self.core.attend_caller()?;
+        let mut acquiring = Acquiring::begin(&self.core, &settings.name, began);
+        let span = tracing::debug_span!("lock", lock = %settings.name);
+        let locked = wait_and_lock(&self.waiters, &settings, None, &mut acquiring).instrument(span).await;
+        acquiring.end(locked)?.fenced()
+    }
+
+    /// Acquires the lock if it is free, without waiting. Returns `None` if it is taken. Go's redsync: `Mutex.TryLock`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`], [`Error::ValidityExhausted`], [`Error::InvalidOption`] or [`Error::ShutDown`], as
+    /// [`lock`](Mutex::lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The background releases what the nodes have granted.
+    pub async fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
+        let settings = self.settings()?;
+        let mut acquiring = Acquiring::begin(&self.core, &settings.name, self.core.clock.now());
+        acquiring.tries = 1;
+        let span = tracing::debug_span!("lock", lock = %settings.name);
+        let tried = try_once(&self.core, &settings, None).instrument(span).await;
+        match acquiring.end(tried) {
+            Ok(guard) => guard.fenced().map(Some),
+            Err(Error::Taken { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Acquires the lock as [`lock`](Mutex::lock) does, unless `cancel` completes first. Go's redsync: `Mutex.LockContext`.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use redsync::{ErrorKind, Redsync};
+    ///
+    /// let redsync = Redsync::connect(["memory:"]).await?;
+    /// let held = redsync.mutex("report").lock().await?;
+    /// let cancel = tokio::time::sleep(std::time::Duration::from_millis(20));
+    /// let error = redsync.mutex("report").lock_unless(cancel).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::Cancelled);
+    /// # held.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`lock`](Mutex::lock), and [`Error::Cancelled`] if `cancel` completes first.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`lock`](Mutex::lock).
+    pub async fn lock_unless(&self, cancel: impl Future<Output = ()> + Send) -> Result<Guard<F>, Error> {
+        tokio::select! {
+            biased;
+            () = cancel => Err(Error::Cancelled { name: self.checked_name()?.clone() }),
+            locked = self.lock() => locked,
+        }
+    }
+
+    /// Takes over a lock that is already held: by another process that handed on its [`Lease`], or by a program that uses
+    /// another library (see [`Lease::from_parts`]). Go's redsync: `WithValue`.
+    ///
+    /// It extends the lease by this mutex's expiry, and keeps the lease's lock delay unless this mutex has one. The guard is valid if a majority of nodes still has the lease.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::AlreadyExpired`], [`Error::Taken`] or [`Error::NoQuorum`], as [`Guard::extend`].
+    /// * [`Error::InvalidOption`] if the lease belongs to another lock, if a [fenced](Mutex::fenced) mutex adopts a lease
+    ///   without a fence, or if only one of mutex and lease is a reader's.
+    /// * [`Error::ShutDown`] after [`Redsync::shutdown`](crate::Redsync::shutdown).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. That does not release the lock: it expires unless a process adopts it.
+    pub async fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
+        let settings = self.settings_for(lease)?;
+        F::of(lease.fence())?;
+        if lease.token().is_shared() != self.is_shared {
+            let reason = match self.is_shared {
+                true => "its holder does not share the lock, and this is a reader's mutex",
+                false => "it is a reader's; adopt it with `shared()`",
+            };
+            return Err(InvalidOption::new("lease", reason).into());
+        }
+        if self.core.keeper.is_shut() {
+            return Err(Error::ShutDown);
+        }
+        let config = settings.config_for(lease.token().clone(), lease.fence());
+        let leases = LeaseSet::new(Arc::clone(&self.core), config);
+        let adopted = leases.adopt(lease.pending_expiry(), lease.fence()).await;
+        events::adopted(lease.name(), || leases.remaining(), adopted.as_ref());
+        adopted?;
+        let guard = Guard::new(Arc::clone(&leases)).announced();
+        leases.begin_keeping();
+        if self.core.keeper.is_shut() {
+            // The lock stays with its former holder.
+            guard.into_lease();
+            return Err(Error::ShutDown);
+        }
+        guard.fenced()
+    }
+
+    /// Releases a lock by its lease, without adopting it first.
+    ///
+    /// # Errors
+    ///
+    /// As [`Guard::unlock`], and [`Error::InvalidOption`] if the lease belongs to another lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// If dropped midway, some nodes may have released the lock and others not.
+    pub async fn release(&self, lease: &Lease) -> Result<(), Error> {
+        let settings = self.settings_for(lease)?;
+        let leases = LeaseSet::new(Arc::clone(&self.core), settings.config_for(lease.token().clone(), None));
+        leases.presume(lease.pending_expiry());
+        let released = leases.release().await;
+        events::released(lease.name(), released.as_ref());
+        released
+    }
+
+    fn checked_name(&self) -> Result<&LockName, InvalidOption> {
+        self.name.as_ref().map_err(|(_, invalid)| invalid.clone())
+    }
+
+    pub(crate) fn settings(&self) -> Result<Arc<Settings>, Error> {
+        self.checked(self.options.clone()).map(Arc::new)
+    }
+
+    /// The settings of this lock, with `options` in place of its own.
+    pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
+        let mut settings =
+            Settings::new(self.checked_name()?.clone(), options, &self.process, &self.core.defaults)?;
+        (settings.is_fenced, settings.is_shared) = (F::IS_ASKED_FOR, self.is_shared);
+        Ok(settings)
+    }
+
+    /// The settings, if `lease` is of this lock.
+    fn settings_for(&self, lease: &Lease) -> Result<Arc<Settings>, Error> {
+        let mut options = self.options.clone();
+        options.lock_delay = options.lock_delay.or(Some(lease.lock_delay()));
+        let settings = Arc::new(self.checked(options)?);
+        if settings.name != *lease.name() {
+            let reason = format!("it is of lock {:?}, not {:?}", lease.name(), settings.name);
+            return Err(InvalidOption::new("lease", reason).into());
+        }
+        Ok(settings)
+    }
+}
+
+/// Waits for the lock in the way that `settings` say. A caller that has just asked for the lock in vain has drawn its `ticket`
+/// already.
+pub(crate) async fn wait_and_lock(
+    waiters: &Arc<Waiters>,
+    settings: &Arc<Settings>,
+    ticket: Option<Ticket>,
+    acquiring: &mut Acquiring,
+) -> Result<Guard, Error> {
+    let core = &waiters.core;
+    let end = settings.options.wait.end(acquiring.began);
+    let tries = &mut acquiring.tries;
+    let locked = match &settings.way {
+        Way::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
+        Way::Polling(delay) => Box::pin(poll(core, settings, delay, end, tries)).await,
+    };
+    match end {
+        Some(_) => locked.map_err(|error| at_the_limit(core, settings, error)),
+        None => locked,
+    }
+}
+
+/// The error for a wait that ended at its limit.
+///
+/// The limit may leave a node less time for its last answer than it usually takes. Such a node has not failed if it answered
+/// before. Without such nodes, a missed quorum may turn out to be a lock that is taken.
+pub(crate) fn at_the_limit(core: &Core, settings: &Arc<Settings>, error: Error) -> Error {
+    let Error::NoQuorum { name: Some(name), operation, total, nodes } = error else { return error };
+    let timeout = settings.timeout();
+    let is_cut_short = |error: &NodeError| match error {
+        NodeError::Timeout { node, after } if *after < timeout => {
+            let index = core.nodes.iter().position(|other| other.to_string() == *node);
+            index.is_some_and(|index| core.tickets.may_yet_answer(index, *after))
+        }
+        _ => false,
+    };
+    let nodes: Vec<NodeError> = nodes.into_iter().filter(|error| !is_cut_short(error)).collect();
+    let failed = nodes.iter().filter(|error| !error.is_answer()).count();
+    match total - failed > total / 2 {
+        true => Error::Taken { name, operation, nodes },
+        false => Error::NoQuorum { name: Some(name), operation, total, nodes },
+    }
+}
+
+/// An acquisition in progress. If it is dropped before its end, the caller has cancelled it.
+pub(crate) struct Acquiring {
+    core: Arc<Core>,
+    name: LockName,
+    began: Instant,
+    pub(crate) tries: u32,
+    is_over: bool,
+}
+
+impl Acquiring {
+    pub(crate) fn begin(core: &Arc<Core>, name: &LockName, began: Instant) -> Self {
+        Self { core: Arc::clone(core), name: name.clone(), began, tries: 0, is_over: false }
+    }
+
+    pub(crate) fn end(mut self, locked: Result<Guard, Error>) -> Result<Guard, Error> {
+        self.is_over = true;
+        match &locked {
+            Ok(guard) => events::acquired(&self.name, self.tries, || self.waited(), || guard.remaining()),
+            Err(error) => events::not_acquired(&self.name, self.tries, self.waited(), error),
+        }
+        locked.map(Guard::announced)
+    }
+
+    fn waited(&self) -> Duration {
+        self.core.clock.now().saturating_since(self.began)
+    }
+}
+
+impl Drop for Acquiring {
+    fn drop(&mut self) {
+        if !self.is_over {
+            events::cancelled(&self.name, self.tries, self.waited());
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The ways to a server: TCP, TLS or a unix socket.
+
+use std::io;
+use std::path::PathBuf;
+#[cfg(feature = "tls")]
+use std::sync::Arc;
+
+/// Where a server is.
+#[derive(Clone)]
+pub(crate) enum Endpoint {
+    Tcp {
+        host: String,
+        port: u16,
+    },
+    #[cfg(feature = "tls")]
+    Tls {
+        host: String,
+        port: u16,
+        /// The host, as its certificate must name it.
+        name: rustls::pki_types::ServerName<'static>,
+        config: Arc<rustls::ClientConfig>,
+        /// False if the client accepts any certificate.
+        is_verified: bool,
+    },
+    Unix(PathBuf),
+}
+
+impl Endpoint {
+    pub(crate) fn host_and_port(&self) -> Option<(String, u16)> {
+        match self {
+            Self::Tcp { host, port } => Some((host.clone(), *port)),
+            #[cfg(feature = "tls")]
+            Self::Tls { host, port, .. } => Some((host.clone(), *port)),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// The same way to another host and port: with TLS if this endpoint has it.
+    pub(crate) fn at(&self, host: String, port: u16) -> io::Result<Self> {
+        match self {
+            #[cfg(feature = "tls")]
+            Self::Tls { config, is_verified, .. } => {
+                let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+                Ok(Self::Tls { host, port, name, config: Arc::clone(config), is_verified: *is_verified })
+            }
+            _ => Ok(Self::Tcp { host, port }),
+        }
+    }
+
+    /// False with `tls=insecure`. True without TLS too, because such a URL promises nothing.
+    pub(crate) fn is_verified(&self) -> bool {
+        match self {
+            #[cfg(feature = "tls")]
+            Self::Tls { is_verified, .. } => *is_verified,
+            _ => true,
+        }
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        match self {
+            #[cfg(feature = "tls")]
+            Self::Tls { .. } => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! The connection to one server, and its replacement.
+//!
+//! All requests of a node share one multiplexed RESP3 connection. One task connects at a time. Callers wait
+//! for it within their own deadlines, and fail fast while the server is known to be down. A connection is
+//! replaced if it leaves requests unanswered, or if its server refuses to write and may have been demoted.
+//! This module never sends a request twice.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use tokio::sync::watch;
+
+use crate::node::redis::connect::account::Account;
+use crate::node::redis::connect::address::{Address, Failover};
+use crate::node::redis::connect::connection::Connection;
+use crate::node::redis::connect::dial::{CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler};
+use crate::node::redis::faults::disconnect_fault;
+use crate::node::redis::pushes::Pushes;
+use crate::node::redis::servers::facts::{Facts, Seen};
+use crate::node::redis::servers::marker::Marker;
+use crate::node::redis::servers::rounds::Rounds;
+use crate::node::redis::wire::{Broken, ErrorReply, Value};
+use crate::node::{NodeFault, Uptime};
+use crate::{clock, events, protocol};
+
+/// How long a caller waits for a new connection to a server that was down: enough to reach a near one.
+const RECONNECT_GRACE: Duration = Duration::from_millis(30);
+
+/// After a failed attempt to connect, callers fail at once for this long. The pause doubles with each
+/// failure, with jitter.
+const BACKOFF_LEAST: Duration = Duration::from_millis(20);
+const BACKOFF_MOST: Duration = Duration::from_millis(500);
+
+/// A request that is dropped unanswered after this long counts against its connection.
+const SILENCE: Duration = Duration::from_millis(40);
+
+/// After this many such requests in a row, the connection is replaced.
+const SILENT_REQUESTS: u32 = 2;
+
+/// A broken connection is replaced at once, up to this many times in a row, and in the long run this often.
+/// Some servers accept connections and break each.
+const REPLACED_AT_ONCE: u32 = 32;
+const REPLACED_EVERY: Duration = Duration::from_millis(100);
+
+/// The error codes of a server that cannot write now: it is a replica, lacks its own replicas, or is loading
+/// data.
+pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS"];
+
+/// A connection is given up when its server refuses to write, because the name may lead to a new primary by
+/// now. If the next server refuses too, its connection lives at least this long. The minimum doubles with
+/// each refusal.
+const DEMOTED_LEAST: Duration = Duration::from_millis(250);
+const DEMOTED_MOST: Duration = Duration::from_secs(1);
+
+/// After this long, a refusal counts as the first one again.
+const DEMOTED_ANEW: Duration = Duration::from_secs(30);
+
+pub(crate) struct Link {
+    pub(crate) shared: Arc<Shared>,
+    /// Present if leases count only once replicas have them.
+    pub(crate) replicas: Option<Box<Replicas>>,
+}
+
+/// The way to find out what a server's replicas have.
+pub(crate) struct Replicas {
+    pub(crate) needed: u32,
+    /// A second connection, because the question blocks it.
+    pub(crate) link: Link,
+    pub(crate) rounds: Rounds,
+}
+
+pub(crate) struct Shared {
+    pub(crate) dialler: Arc<Dialler>,
+    state: Mutex<State>,
+    /// What the latest server said about itself. Set before the connection is used.
+    seen: Seen,
+    /// When the budget for replacing connections is full again.
+    replaced: Mutex<Option<Instant>>,
+    /// How many connections in a row were given up because their server refused to write.
+    demotions: AtomicU32,
+}
+
+enum State {
+    /// No request yet, or the last connection was given up.
+    Idle,
+    /// A task is connecting.
+    Connecting {
+        /// Closed when the task has finished.
+        done: watch::Receiver<()>,
+        /// The error of the previous attempt, if it failed.
+        failed: Option<NodeFault>,
+        since: Instant,
+    },
+    Up(Arc<Connection>),
+    Down {
+        fault: NodeFault,
+        failures: u32,
+        retry_at: Instant,
+    },
+}
+
+impl Link {
+    pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
+        let (state, seen) = (Mutex::new(State::Idle), Seen::default());
+        let (replaced, demotions) = (Mutex::default(), AtomicU32::new(0));
+        let needed = address.replicas;
+        let replicas = (needed > 0).then(|| {
+            let address = Address { replicas: 0, failover: Failover::Never, ..address.clone() };
+            Box::new(Replicas { needed, link: Self::new(address, Arc::default()), rounds: Rounds::default() })
+        });
+        let dialler = Arc::new(Dialler::new(address, pushes));
+        let shared = Shared { dialler, state, seen, replaced, demotions };
+        Self { shared: Arc::new(shared), replicas }
+    }
+
+    /// Returns the open connection, if there is one.
+    pub(crate) fn live(&self) -> Option<Arc<Connection>> {
+        match &*self.shared.state() {
+            State::Up(live) => Some(Arc::clone(live)),
+            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
+        }
+    }
+
+    /// Returns the open connection, or waits for a new one.
+    pub(crate) async fn connection(&self) -> Result<Arc<Connection>, NodeFault> {
+        let mut has_tried = false;
+        loop {
+            let (mut connecting, failed) = {
+                let mut state = self.shared.state();
+                match &*state {
+                    State::Up(live) => return Ok(Arc::clone(live)),
+                    State::Down { fault, retry_at, .. } if Instant::now() < *retry_at => {
+                        return Err(fault.clone());
+                    }
+                    // If the task's runtime has ended, the sender is gone. If that runtime stands still, the
+                    // attempt exceeds its limit. Either way, this caller starts a new attempt.
+                    State::Connecting { done, failed, since, .. }
+                        if done.has_changed().is_ok() && since.elapsed() < CONNECT_TIMEOUT + DIAL_AGAIN =>
+                    {
+                        (done.clone(), failed.clone())
+                    }
+                    // This caller's own attempt is gone too: its runtime is ending and drops new tasks.
+                    State::Connecting { .. } if has_tried => {
+                        *state = State::Idle;
+                        return Err(NodeFault::unreachable("the runtime is ending"));
+                    }
+                    State::Idle | State::Down { .. } | State::Connecting { .. } => {
+                        let (failed, failures) = match &*state {
+                            State::Down { fault, failures, .. } => (Some(fault.clone()), *failures),
+                            _ => (None, 0),
+                        };
+                        let (finished, done) = watch::channel(());
+                        has_tried = true;
+                        let since = Instant::now();
+                        *state = State::Connecting { done: done.clone(), failed: failed.clone(), since };
+                        tokio::spawn(Arc::clone(&self.shared).connect(failures, finished));
+                        (done, failed)
+                    }
+                }
+            };
+            // An error means that the task is gone. The loop looks at the state again.
+            let connected = connecting.changed();
+            match failed {
+                None => _ = connected.await,
+                Some(fault) => match tokio::time::timeout(RECONNECT_GRACE, connected).await {
+                    Ok(_) => {}
+                    Err(_) => return Err(fault),
+                },
+            }
+        }
+    }
+}
+
+impl Shared {
+    async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
+        let connected = self.dialler.dial_until_answered().await;
+        let (connected, is_ours) = {
+            let mut state = self.state();
+            // If this task stood still for long, another attempt has taken its place.
+            let ours = finished.subscribe();
+            let is_ours = matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours));
+            if is_ours {
+                *state = match &connected {
+                    Ok(Dialled { connection, facts, .. }) => {
+                        self.seen.note(facts.clone());
+                        State::Up(Arc::clone(connection))
+                    }
+                    Err(fault) => down(fault.clone(), failures),
+                };
+            }
+            (connected, is_ours)
+        };
+        drop(finished);
+        if !is_ours {
+            return;
+        }
+        self.report(&connected, failures);
+        if let Ok(Dialled { connection, is_gone, .. }) = connected {
+            // Waiters that could not reach the server may ask it now.
+            self.dialler.pushes.interrupted();
+            // The connection's driver runs in this runtime. If the runtime ends, this task ends too, and
+            // gives the connection up.
+            let end = GivenUp { shared: Arc::downgrade(&self), live: Arc::downgrade(&connection) };
+            tokio::spawn(watch_over(end, is_gone));
+        }
+    }
+
+    /// Reports that a server is lost, and that it is back. Further failures in between are not reported.
+    fn report(&self, connected: &Result<Dialled, NodeFault>, failures: u32) {
+        let node = &self.dialler.address.label;
+        match connected {
+            Ok(Dialled { facts, .. }) => {
+                events::connected(node, failures, facts.as_ref().map_or(&[], |facts| &facts.health_warnings));
+            }
+            Err(fault) if failures == 0 => events::unreachable(node, fault),
+            Err(_) => {}
+        }
+    }
+
+    /// Draws conclusions about the connection from a reply, or from the error in place of one.
+    pub(crate) fn heard(
+        &self,
+        live: &Arc<Connection>,
+        reply: Result<Value, Broken>,
+    ) -> Result<Value, NodeFault> {
+        match reply {
+            Ok(value) => {
+                if live.silent_requests.load(Ordering::Relaxed) > 0 {
+                    live.silent_requests.store(0, Ordering::Relaxed);
+                }
+                if matches!(&value, Value::Error(error) if says_demoted(error)) {
+                    self.refused_to_write(live);
+                }
+                Ok(value)
+            }
+            Err(broken) => {
+                let fault = disconnect_fault(&broken);
+                self.replace(live, Some(&fault));
+                Err(fault)
+            }
+        }
+    }
+
+    /// Counts a request of `since` that its caller gave up, if the server had time to answer. Without this count, a half-open
+    /// connection would time out for ever, and never be replaced.
+    pub(crate) fn unanswered(&self, live: &Arc<Connection>, since: protocol::Instant) {
+        if clock::coarse_now().saturating_since(since) >= SILENCE {
+            let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
+            if silent >= SILENT_REQUESTS {
+                self.replace(live, None);
+            }
+        }
+    }
+
+    /// Gives up the connection to a server that refused to write. It may have been demoted, and its
+    /// connections can stay open although its name, or a proxy's address, leads to a new primary.
+    fn refused_to_write(&self, live: &Arc<Connection>) {
+        let age = live.since.elapsed();
+        let demotions = match age >= DEMOTED_ANEW {
+            true => 0,
+            false => self.demotions.load(Ordering::Relaxed),
+        };
+        let pause = match demotions {
+            0 => Duration::ZERO,
+            more => DEMOTED_LEAST.saturating_mul(1 << (more - 1).min(10)).min(DEMOTED_MOST),
+        };
+        if age < pause || !matches!(&*self.state(), State::Up(present) if Arc::ptr_eq(present, live)) {
+            return;
+        }
+        self.demotions.store(demotions.saturating_add(1), Ordering::Relaxed);
+        self.replace(live, None);
+    }
+
+    /// Gives a connection up, for the reason `why` if it is known. The next caller makes a new one.
+    pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
+        {
+            let mut state = self.state();
+            if !matches!(&*state, State::Up(live) if Arc::ptr_eq(live, gone)) {
+                return;
+            }
+            *state = match self.count_replacement() {
+                None => State::Idle,
+                Some(retry_at) => {
+                    let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
+                    let fault = NodeFault::unreachable(format!("{AGAIN_AND_AGAIN}{why}"));
+                    State::Down { fault, failures: 0, retry_at }
+                }
+            };
+            self.seen.note_end();
+        }
+        self.dialler.pushes.interrupted();
+    }
+
+    /// Counts a replaced connection. If there were too many, returns when the next caller may connect.
+    fn count_replacement(&self) -> Option<Instant> {
+        let mut replaced = self.replaced.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + REPLACED_EVERY;
+        *replaced = Some(full_at);
+        let wait = full_at.saturating_duration_since(now).checked_sub(REPLACED_EVERY * REPLACED_AT_ONCE)?;
+        Some(now + wait)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Link {
+    /// The user on the server.
+    pub(crate) fn account(&self) -> &Account {
+        &self.shared.dialler.address.account
+    }
+
+    /// Returns what the server says about itself, after connecting if necessary. `None` if the server refuses
+    /// to.
+    pub(crate) async fn facts(&self) -> Result<Option<Arc<Facts>>, NodeFault> {
+        if self.live().is_none() {
+            self.connection().await?;
+        }
+        Ok(self.known_facts())
+    }
+
+    /// Replaces the connection before the next request, so that the server says again who it is. A replica
+    /// may have been promoted meanwhile.
+    pub(crate) fn ask_again(&self) {
+        if let Some(live) = self.live() {
+            self.shared.replace(&live, None);
+        }
+    }
+
+    /// True if another server may take this one's place.
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.shared.dialler.address.failover != Failover::Never
+    }
+
+    /// Returns how long the present server has certainly remembered every lease. `None` if the client has not connected yet.
+    pub(crate) fn uptime(&self) -> Option<Uptime> {
+        if self.may_fail_over() {
+            return Some(self.live()?.marker.as_ref().map_or(Uptime::Unknown, Marker::uptime));
+        }
+        // The facts are known even if the connection has just broken.
+        let known = self.known_facts()?;
+        if known.is_replica() {
+            self.ask_again();
+        }
+        Some(Uptime::AtLeast(known.uptime(Instant::now())))
+    }
+
+    /// Returns for how much longer another server may grant leases in this one's place. `None` if none can.
+    ///
+    /// If the connection is gone, the next one shows it: a server that has taken over since has a new marker.
+    pub(crate) async fn contested(&self) -> Result<Option<Duration>, NodeFault> {
+        if !self.may_fail_over() {
+            return Ok(None);
+        }
+        let live = match self.live() {
+            Some(live) => live,
+            None => Box::pin(self.connection()).await?,
+        };
+        Ok(live.marker.as_ref().and_then(Marker::contested))
+    }
+
+    /// Returns what the latest server said about itself.
+    pub(crate) fn known_facts(&self) -> Option<Arc<Facts>> {
+        self.shared.seen.last()
+    }
+}
+
+/// Gives a connection up as soon as the server closes it, so that no request fails for it. Servers and load
+/// balancers close idle connections.
+async fn watch_over(_end: GivenUp, mut is_gone: watch::Receiver<bool>) {
+    // An error means that the connection's driver is gone, so the connection is too.
+    let _ = is_gone.wait_for(|gone| *gone).await;
+}
+
+/// Gives a connection up when dropped.
+struct GivenUp {
+    shared: Weak<Shared>,
+    live: Weak<Connection>,
+}
+
+impl Drop for GivenUp {
+    fn drop(&mut self) {
+        if let (Some(shared), Some(live)) = (self.shared.upgrade(), self.live.upgrade()) {
+            shared.replace(&live, None);
+        }
+    }
+}
+
+fn says_demoted(error: &ErrorReply) -> bool {
+    DEMOTED.contains(&error.code())
+        // Before Redis 7.0, the error of a command in a script is a part of the script's error.
+        || ["-READONLY ", "-NOREPLICAS "].iter().any(|code| error.details().contains(code))
+}
+
+const AGAIN_AND_AGAIN: &str = "the connection keeps breaking soon after it is made";
+
+fn down(fault: NodeFault, failures: u32) -> State {
+    let most = BACKOFF_LEAST.saturating_mul(1 << failures.min(10)).min(BACKOFF_MOST);
+    let backoff = rand::rng().random_range(most / 2..=most);
+    State::Down { fault, failures: failures.saturating_add(1), retry_at: Instant::now() + backoff }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shared.dialler.address.label)
+    }
+}
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Link({self})")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+    use crate::node::redis::connect::address;
+
+    #[test]
+    fn connecting_in_a_runtime_that_has_ended_fails_and_does_not_spin() {
+        let (sender, result) = mpsc::channel();
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let handle = runtime.handle().clone();
+            drop(runtime);
+            let _inside = handle.enter();
+            let link = Link::new(address::parse("redis://127.0.0.1:1").unwrap(), Arc::default());
+            let polled = pin!(link.connection()).poll(&mut Context::from_waker(Waker::noop()));
+            sender.send(matches!(polled, Poll::Ready(Err(_)))).unwrap();
+        });
+        let failed = result.recv_timeout(Duration::from_secs(10)).expect("it ends");
+        assert!(failed);
+    }
+}

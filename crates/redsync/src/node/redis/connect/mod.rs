@@ -1,0 +1,14 @@
+//! From an address to an open connection, and its replacement.
+
+pub(crate) mod account;
+pub(crate) mod address;
+pub(crate) mod connection;
+pub(crate) mod dial;
+pub(crate) mod endpoint;
+pub(crate) mod link;
+pub(crate) mod login;
+#[cfg(feature = "tls")]
+pub(crate) mod pem;
+pub(crate) mod stream;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;

@@ -1,0 +1,134 @@
+//! Files of certificates and keys, as people save them: PEM with other text around it, or DER.
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
+/// A file's name and its content.
+pub(crate) struct Pem {
+    pub(crate) path: String,
+    pub(crate) content: Vec<u8>,
+}
+
+impl Pem {
+    /// Returns all certificates in the file. The error is a message for a person, and names the file.
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+        if self.der_begins_with(SEQUENCE) {
+            return Ok(vec![CertificateDer::from(self.content.clone())]);
+        }
+        let text = self.text();
+        let sections = sections(&text).filter(|section| section.is_certificate());
+        let certificates: Vec<_> =
+            sections.map(|section| self.read(section, "CERTIFICATE")).collect::<Result<_, _>>()?;
+        if certificates.is_empty() { Err(self.without("certificate")) } else { Ok(certificates) }
+    }
+
+    /// Returns the first private key in the file. The error is a message for a person, and names the file.
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+        if self.der_begins_with(INTEGER) {
+            let key = PrivateKeyDer::try_from(self.content.clone());
+            return key.map_err(|_| self.without("private key"));
+        }
+        let text = self.text();
+        let Some(section) = sections(&text).find(|section| section.label.ends_with("PRIVATE KEY")) else {
+            return Err(self.without("private key"));
+        };
+        if section.label.starts_with("ENCRYPTED") || section.body.contains("ENCRYPTED") {
+            let path = &self.path;
+            return Err(format!(
+                "{path} holds an encrypted key; decrypt it: openssl pkey -in {path} -out FILE"
+            ));
+        }
+        self.read(section, section.label)
+    }
+
+    /// Reads a section under the label that the parser knows.
+    fn read<T: PemObject>(&self, section: Section<'_>, label: &str) -> Result<T, String> {
+        let path = &self.path;
+        let kind = label.to_ascii_lowercase();
+        if !section.has_end {
+            return Err(format!("{path} is cut off: a {kind} in it has no end"));
+        }
+        let data = section.data();
+        let clean = format!("-----BEGIN {label}-----\n{data}\n-----END {label}-----\n");
+        T::from_pem_slice(clean.as_bytes()).map_err(|_| format!("{path} holds a damaged {kind}"))
+    }
+
+    /// Says that the file has no `wanted`, and what it has.
+    fn without(&self, wanted: &str) -> String {
+        let (path, text) = (&self.path, self.text());
+        if text.trim_matches(is_blank).is_empty() {
+            return format!("{path} is empty");
+        }
+        if self.der_begins_with(INTEGER) {
+            return format!(
+                "{path} holds no {wanted} in PEM form, but a key or a PKCS #12 archive; convert an archive: openssl pkcs12 \
+                 -in {path} -out FILE -nodes"
+            );
+        }
+        match sections(&text).next() {
+            Some(Section { label, .. }) => {
+                format!("{path} holds no {wanted} in PEM form, but: {}", label.to_ascii_lowercase())
+            }
+            None => format!("{path} holds no {wanted} in PEM form"),
+        }
+    }
+
+    /// True for a file in DER form whose first element has this tag: a certificate begins with a sequence, a key with a number.
+    fn der_begins_with(&self, tag: u8) -> bool {
+        let first = match self.content.as_slice() {
+            [SEQUENCE, 0x82, _, _, first, ..] | [SEQUENCE, 0x81, _, first, ..] => first,
+            [SEQUENCE, length, first, ..] if self.content.len() == 2 + usize::from(*length) => first,
+            _ => return false,
+        };
+        *first == tag
+    }
+
+    /// Windows saves text as UTF-16, with or without a byte order mark.
+    fn text(&self) -> String {
+        let pair: fn([u8; 2]) -> u16 = match self.content.as_slice() {
+            [0xff, 0xfe, ..] | [b'-', 0, ..] => u16::from_le_bytes,
+            [0xfe, 0xff, ..] | [0, b'-', ..] => u16::from_be_bytes,
+            _ => return String::from_utf8_lossy(&self.content).into_owned(),
+        };
+        let units: Vec<u16> = self.content.chunks_exact(2).map(|unit| pair([unit[0], unit[1]])).collect();
+        String::from_utf16_lossy(&units)
+    }
+}
+
+/// What stands between `-----BEGIN LABEL-----` and its end.
+#[derive(Clone, Copy)]
+struct Section<'a> {
+    label: &'a str,
+    body: &'a str,
+    has_end: bool,
+}
+
+impl Section<'_> {
+    fn is_certificate(&self) -> bool {
+        matches!(self.label, "CERTIFICATE" | "X509 CERTIFICATE")
+    }
+
+    /// Returns the body without line ends, also without those that JSON and env files write as `\n`.
+    fn data(&self) -> String {
+        let body = self.body.replace("\\n", "").replace("\\r", "");
+        body.chars().filter(|letter| !is_blank(*letter) && !"\"'".contains(*letter)).collect()
+    }
+}
+
+/// Returns the sections of a PEM file, wherever they begin in a line.
+fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
+    text.split("-----BEGIN ").skip(1).filter_map(|part| {
+        let (label, rest) = part.split_once("-----")?;
+        let (body, has_end) = rest.split_once("-----END ").map_or((rest, false), |(body, _)| (body, true));
+        let section = Section { label, body, has_end };
+        // All data begins with a sequence, which is an M in base64. Other text only talks about such a section.
+        (section.data().starts_with('M') || body.contains("ENCRYPTED")).then_some(section)
+    })
+}
+
+fn is_blank(letter: char) -> bool {
+    letter.is_whitespace() || letter == '\u{feff}'
+}
+
+/// Tags of DER.
+const SEQUENCE: u8 = 0x30;
+const INTEGER: u8 = 0x02;

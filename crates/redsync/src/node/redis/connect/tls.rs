@@ -1,0 +1,261 @@
+//! TLS: which servers we trust, which certificate we present, and why a handshake failed.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
+
+use crate::node::redis::connect::pem::Pem;
+
+/// How a URL wants TLS.
+pub(crate) struct Wishes {
+    /// False with `tls=insecure`: the client accepts any certificate.
+    pub(crate) verifies: bool,
+    /// `ca=FILE`, in place of the system's authorities.
+    pub(crate) authorities: Option<Pem>,
+    /// `cert=FILE&key=FILE`
+    pub(crate) client: Option<(Pem, Pem)>,
+}
+
+/// Builds the settings for connections to a server. The error is a message for a person, and names the file.
+pub(crate) fn config(wishes: &Wishes) -> Result<ClientConfig, String> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier: Arc<dyn ServerCertVerifier> = match wishes.verifies {
+        true => Arc::new(SignedOrPinned::new(wishes.authorities.as_ref(), &provider)?),
+        false => Arc::new(Anyone(Arc::clone(&provider))),
+    };
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    Ok(match &wishes.client {
+        None => config.with_no_client_auth(),
+        Some((certificate, key)) => {
+            config.with_client_cert_resolver(client_certificate(certificate, key, &provider)?)
+        }
+    })
+}
+
+/// Builds the settings for a handshake that always fails. It only shows whether the server speaks TLS.
+pub(crate) fn trusting_nobody() -> Result<ClientConfig, Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
+}
+
+fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = rustls_native_certs::load_native_certs();
+    match found.errors.first() {
+        Some(error) if found.certs.is_empty() => {
+            Err(format!("the system's certificate authorities cannot be read: {error}"))
+        }
+        None if found.certs.is_empty() => {
+            Err("this system has no certificate authorities; name one: ca=FILE".to_owned())
+        }
+        _ => Ok(found.certs),
+    }
+}
+
+/// Builds the client certificate.
+fn client_certificate(
+    certificate: &Pem,
+    key: &Pem,
+    provider: &CryptoProvider,
+) -> Result<Arc<dyn ResolvesClientCert>, String> {
+    let (chain, read) = (certificate.certificates()?, key.private_key()?);
+    let certified = match CertifiedKey::from_der(chain.clone(), read.clone_key(), provider) {
+        Ok(certified) => certified,
+        Err(Error::InconsistentKeys(_)) => {
+            return Err(format!("{} and {} do not belong together", certificate.path, key.path));
+        }
+        // This library cannot check a certificate of version 1. The server decides whether to accept it.
+        Err(Error::InvalidCertificate(_)) => {
+            let signing = provider.key_provider.load_private_key(read);
+            CertifiedKey::new(chain, signing.map_err(|error| format!("{}: {error}", key.path))?)
+        }
+        Err(error) => return Err(format!("{}: {error}", certificate.path)),
+    };
+    Ok(Arc::new(SingleCertAndKey::from(certified)))
+}
+
+/// Trusts certificates that an authority has signed, and the exact certificate in `ca=FILE`, even if that is
+/// marked as an authority.
+///
+/// `openssl req -x509` makes such certificates: self-signed, and marked as an authority. By the usual rules,
+/// an authority cannot be a server. Here the URL names this certificate byte for byte, so the server that has
+/// its key is the right one. All other checks stay: the dates, the host's name, and the proof that the server
+/// has the key.
+#[derive(Debug)]
+struct SignedOrPinned {
+    signed: Arc<WebPkiServerVerifier>,
+    pinned: Vec<CertificateDer<'static>>,
+}
+
+impl SignedOrPinned {
+    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a person.
+    fn new(authorities: Option<&Pem>, provider: &Arc<CryptoProvider>) -> Result<Self, String> {
+        let trusted = match authorities {
+            Some(pem) => pem.certificates()?,
+            None => of_the_system()?,
+        };
+        let mut roots = RootCertStore::empty();
+        match authorities {
+            // A certificate that cannot be an authority can still be the server's own.
+            Some(pem) => {
+                let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
+                if added == 0 {
+                    let path = &pem.path;
+                    return Err(format!("{path} holds no certificate that can be trusted as an authority"));
+                }
+            }
+            None => _ = roots.add_parsable_certificates(trusted.iter().cloned()),
+        }
+        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+        let signed = signed.build().map_err(|error| error.to_string())?;
+        let pinned = if authorities.is_some() { trusted } else { Vec::new() };
+        Ok(Self { signed, pinned })
+    }
+}
+
+impl ServerCertVerifier for SignedOrPinned {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+            // rustls checks the dates before it returns this error.
+            Err(error) if is_authority_as_server(&error) && self.pinned.contains(end_entity) => {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signed.supported_verify_schemes()
+    }
+}
+
+/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and can pretend to be the server.
+#[derive(Debug)]
+struct Anyone(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for Anyone {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+fn is_authority_as_server(error: &Error) -> bool {
+    matches!(error, Error::InvalidCertificate(CertificateError::Other(other)) if other.to_string().contains("CaUsedAsEndEntity"))
+}
+
+/// Why TLS failed.
+pub(crate) enum Failure {
+    /// The client does not trust the server's certificate. The text says what to do.
+    Distrusted(&'static str),
+    /// The server does not accept the client. The text says what to do.
+    Refused(&'static str),
+    /// The server does not speak TLS.
+    NoTls,
+}
+
+impl Failure {
+    /// Finds the TLS failure in an I/O error, if there is one that waiting does not end.
+    pub(crate) fn of(error: &std::io::Error) -> Option<Self> {
+        let error = error.get_ref()?.downcast_ref::<Error>()?;
+        Some(match error {
+            Error::InvalidCertificate(why) => Self::Distrusted(match why {
+                CertificateError::UnknownIssuer => {
+                    "; if it is the right server, name the authority that signed its certificate: ca=FILE"
+                }
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                    "; write the host as its certificate has it, or make one with this name (subjectAltName)"
+                }
+                _ if is_authority_as_server(error) => {
+                    "; it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
+                }
+                CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
+                    "; the server's certificate is of version 1, which names no host: make one of version 3, with \
+                     subjectAltName"
+                }
+                _ => "; check the server's certificate",
+            }),
+            Error::AlertReceived(AlertDescription::CertificateRequired) => {
+                Self::Refused("; give it a client certificate: cert=FILE&key=FILE")
+            }
+            Error::AlertReceived(
+                AlertDescription::UnknownCA
+                | AlertDescription::BadCertificate
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::AccessDenied,
+            ) => Self::Refused("; the server does not accept the client certificate in cert=FILE"),
+            Error::InvalidMessage(_) => Self::NoTls,
+            _ => return None,
+        })
+    }
+}

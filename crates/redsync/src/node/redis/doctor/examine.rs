@@ -1,0 +1,418 @@
+//! Examines a server for its operator: whether it grants locks, and what may make it forget them.
+//!
+//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows whether the server
+//! accepts writes.
+
+use std::cmp::Reverse;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use crate::clock::{Clock, SystemClock};
+use crate::node::redis::client::{Command, Reply};
+use crate::node::redis::doctor::finding::{Finding, Severity};
+use crate::node::redis::faults::is_denied;
+use crate::node::redis::keys::Keys;
+use crate::node::redis::servers::cluster::Cluster;
+use crate::node::redis::servers::facts;
+use crate::node::redis::{RedisNode, Server, faults};
+use crate::node::{ClientId, FaultKind, Node, NodeFault, Remedy};
+use crate::protocol::words::clean;
+use crate::protocol::{
+    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Uptime, Withheld,
+};
+
+/// What a server says about itself, and what it means for locks: the result of [`RedisNode::examine`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Examination {
+    /// The server's name and version, such as `Redis 7.0.15`.
+    pub server: Option<String>,
+    /// The server's run id. Nodes with the same run id are the same server.
+    pub run_id: Option<String>,
+    /// How long the server has been running, in whole seconds.
+    pub uptime: Option<Duration>,
+    /// How long the server's votes do not count yet, because it restarted.
+    pub withheld_for: Option<Duration>,
+    /// How long the server takes to answer: the fastest of three requests.
+    pub round_trip: Duration,
+    /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is behind. It may be wrong by
+    /// half the round trip.
+    pub clock_ahead_micros: Option<i64>,
+    /// The findings, the worst first. Empty if all is well.
+    pub findings: Vec<Finding>,
+}
+
+impl RedisNode {
+    /// Examines whether the server can keep locks with this expiry, and says what to change. It is for operators: the
+    /// command `redsync doctor` prints it.
+    ///
+    /// `max_expiry` is the longest expiry of any client, if it is known; see [`Builder::max_expiry`](crate::Builder::max_expiry).
+    /// `restart_guard` is true if the votes of restarted nodes do not count; see
+    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard).
+    ///
+    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses `CONFIG GET` if the user may.
+    ///
+    /// # Errors
+    ///
+    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into a finding. There is no
+    /// deadline: a hung server may never answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. No lock changes on the server.
+    pub async fn examine(
+        &self,
+        expiry: Expiry,
+        max_expiry: Option<Expiry>,
+        restart_guard: bool,
+    ) -> Result<Examination, NodeFault> {
+        let name =
+            LockName::new("redsync-doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+        let uptime = self.uptime(&name).await?;
+        let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
+        let Shown { info, fsync, replicas_needed } = show(|command| self.execute(command)).await?;
+        let mut findings = Vec::new();
+        let mut withheld_for = None;
+        if let Some(wrong) = self.wrong_role(&info).await? {
+            // Another server has to take its place, so nothing else matters.
+            findings.push(wrong);
+        } else {
+            findings.extend(self.obstacle(&name).await?);
+            findings.extend(slowness(round_trip, expiry));
+            match &self.server {
+                Server::Cluster(cluster) => findings.extend(primaries(cluster).await?),
+                _ => findings.extend(unfit(&info, &replicas_needed)),
+            }
+            if let Server::Link(link) = &self.server {
+                let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
+                findings.extend(unconfirmed(&info, needed));
+            }
+            if self.may_fail_over() {
+                findings.extend(self.slow_failover(expiry, max_expiry.unwrap_or(expiry)).await);
+            }
+            if restart_guard || self.may_fail_over() {
+                if let Some(withheld) = withheld(uptime, max_expiry.unwrap_or(expiry)) {
+                    withheld_for = withheld.wait;
+                    // A server that refuses its marker has said why already.
+                    let is_explained = findings.iter().any(|finding| finding.severity == Severity::Error);
+                    findings.extend((withheld.wait.is_some() || !is_explained).then(|| restarted(withheld)));
+                }
+            } else {
+                findings.extend(forgetting(&info, &fsync));
+            }
+        }
+        findings.sort_by_key(|finding| Reverse(finding.severity));
+        let shown = |name| facts::field(&info, name).map(|value| clean(value, SHOWN));
+        let valkey = shown("valkey_version").map(|version| format!("Valkey {version}"));
+        Ok(Examination {
+            server: valkey.or_else(|| Some(format!("Redis {}", shown("redis_version")?))),
+            run_id: shown("run_id"),
+            uptime: shown("uptime_in_seconds").and_then(|up| up.parse().ok()).map(Duration::from_secs),
+            withheld_for,
+            round_trip,
+            clock_ahead_micros,
+            findings,
+        })
+    }
+
+    /// Returns the time of the fastest answer, and how far the server's clock was ahead then.
+    async fn compare_clocks(&self) -> Result<(Duration, Option<i64>), NodeFault> {
+        let mut fastest = (Duration::MAX, None);
+        for _ in 0..3 {
+            let (wall, sent) = (SystemClock.wall_micros(), Instant::now());
+            let time = match self.execute(Command::new("TIME")).await {
+                Ok(reply) => micros(&reply),
+                Err(fault) if fault.kind() == FaultKind::Refused => None,
+                Err(fault) => return Err(fault),
+            };
+            let took = sent.elapsed();
+            if took < fastest.0 {
+                let middle = i64::try_from(wall).unwrap_or(i64::MAX).saturating_add(half_in_micros(took));
+                fastest = (took, time.map(|time| time.saturating_sub(middle)));
+            }
+        }
+        Ok(fastest)
+    }
+
+    /// Finds a replica, or a member of a cluster that shares the locks with others.
+    async fn wrong_role(&self, info: &str) -> Result<Option<Finding>, NodeFault> {
+        if let Some((message, fix)) = facts::replica(info) {
+            return Ok(Some(Finding::new(Severity::Error, "replica", message).with_fix(fix)));
+        }
+        if facts::field(info, "cluster_enabled") != Some("1") || matches!(self.server, Server::Cluster(_)) {
+            return Ok(None);
+        }
+        let cluster = text(self.execute(Command::new("CLUSTER").arg("INFO")).await)?;
+        let has_all_slots = facts::field(&cluster, "cluster_size") == Some("1")
+            && facts::field(&cluster, "cluster_slots_ok") == Some("16384");
+        Ok((!has_all_slots).then(|| {
+            let message = "it is a member of a cluster, and keeps only some of the locks";
+            let finding = Finding::new(Severity::Error, "cluster_member", message);
+            finding.with_fix(faults::INDEPENDENT).with_remedy(Remedy::Node)
+        }))
+    }
+
+    /// Finds what keeps the server from granting, releasing or handing over locks.
+    async fn obstacle(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+        let write = Command::new("SET").joined(&Keys::of(name).none()).arg("").arg("XX");
+        match self.execute(write).await {
+            // Key patterns of the user are no obstacle: they fit the names of its locks.
+            Err(fault) if fault.kind() == FaultKind::Refused && !is_denied(&fault) => {
+                return Ok(Some(fault.into()));
+            }
+            Err(fault) if fault.kind() != FaultKind::Refused => return Err(fault),
+            _ => {}
+        }
+        let missing = match self.missing(name).await {
+            Ok(missing) => missing,
+            Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
+            Err(fault) => return Err(fault),
+        };
+        let commands: Vec<String> = missing.into_iter().filter(|rule| rule.starts_with('+')).collect();
+        if commands.is_empty() {
+            return self.silence(name).await;
+        }
+        let user = self.account().user();
+        let message = format!("user {user} lacks permissions to take and release locks");
+        let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
+        Ok(Some(finding.with_fix(format!("ACL SETUSER {user} {}", commands.join(" ")))))
+    }
+
+    /// Finds what keeps the server from notifying waiters.
+    async fn silence(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+        // One for the whole process, so that a program that examines its nodes often has only one subscription.
+        static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
+        let contact = self.contact(&CLIENT, name).await?;
+        let user = self.account().user();
+        let Some((kind, channel)) = contact.split_at_checked(1) else {
+            let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
+            let fix = format!("ACL SETUSER {user} +subscribe &redsync:grants:*");
+            return Ok(Some(Finding::new(Severity::Note, "no_subscription", message).with_fix(fix)));
+        };
+        let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
+        let message = "it does not notify waiters, so they get a free lock up to a third of its expiry late";
+        let finding = Finding::new(Severity::Warning, "no_notification", message);
+        match self.execute(Command::new(publish).arg(channel).arg("")).await {
+            Ok(Reply::Int(1..)) => Ok(None),
+            Err(fault) if is_denied(&fault) => {
+                let fix = format!("ACL SETUSER {user} +publish &redsync:grants:*");
+                Ok(Some(finding.with_fix(fix)))
+            }
+            Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
+            _ => Ok(Some(finding)),
+        }
+    }
+}
+
+/// How many characters of a server's words are shown.
+const SHOWN: usize = 100;
+
+/// What one server says about itself. Empty texts if it refuses.
+struct Shown {
+    info: String,
+    fsync: String,
+    replicas_needed: String,
+}
+
+async fn show<F: Future<Output = Result<Reply, NodeFault>>>(
+    execute: impl Fn(Command) -> F,
+) -> Result<Shown, NodeFault> {
+    let setting = |name: &str| execute(Command::new("CONFIG").arg("GET").arg(name));
+    let (info, fsync, replicas_needed) =
+        tokio::join!(execute(Command::new("INFO")), setting("appendfsync"), setting("min-replicas-to-write"));
+    Ok(Shown { info: text(info)?, fsync: text(fsync)?, replicas_needed: text(replicas_needed)? })
+}
+
+/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if the server refuses.
+pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
+    let reply = match reply {
+        Ok(Reply::Array(mut parts)) => parts.pop().unwrap_or(Reply::Nil),
+        Ok(reply) => reply,
+        Err(fault) if fault.kind() == FaultKind::Refused => Reply::Nil,
+        Err(fault) => return Err(fault),
+    };
+    Ok(match reply {
+        Reply::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+        _ => String::new(),
+    })
+}
+
+/// Examines each primary of a cluster, because each keeps a part of the locks.
+async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
+    let mut findings = Vec::new();
+    for (address, link) in cluster.links().await? {
+        let found = match show(|command| link.execute(command)).await {
+            Ok(Shown { info, replicas_needed, .. }) => unfit(&info, &replicas_needed),
+            Err(fault) => vec![fault.into()],
+        };
+        findings.extend(
+            found
+                .into_iter()
+                .map(|finding| Finding { message: format!("{address}: {}", finding.message), ..finding }),
+        );
+    }
+    Ok(findings)
+}
+
+/// Finds what makes a server lose locks while it runs.
+fn unfit(info: &str, replicas_needed: &str) -> Vec<Finding> {
+    let evicts = facts::eviction(info);
+    let evicts =
+        evicts.map(|(message, fix)| Finding::new(Severity::Warning, "evicts_keys", message).with_fix(fix));
+    evicts.into_iter().chain(replicas(info, replicas_needed)).collect()
+}
+
+/// Reads the reply to `TIME`.
+fn micros(reply: &Reply) -> Option<i64> {
+    let Reply::Array(parts) = reply else { return None };
+    let [Reply::Text(seconds), Reply::Text(micros)] = parts.as_slice() else { return None };
+    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
+    number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)?)
+}
+
+fn half_in_micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros() / 2).unwrap_or(i64::MAX)
+}
+
+fn slowness(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
+    // A program's first request also opens the connection, which takes about three round trips more.
+    const WITH_CONNECTING: u32 = 4;
+    let limit = RequestTimeout::of(expiry, TimeoutFactor::default()).as_duration();
+    let severity = match () {
+        () if round_trip >= limit => Severity::Error,
+        () if round_trip.saturating_mul(WITH_CONNECTING) >= limit => Severity::Warning,
+        () => return None,
+    };
+    let message = format!(
+        "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, connecting included"
+    );
+    Some(Finding::new(severity, "slow", message).with_fix("use a larger timeout factor or a longer expiry"))
+}
+
+/// Returns why a node that has been up for `uptime` does not vote.
+fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
+    let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
+    Quarantine::of(expiry, drift).vote(uptime, Duration::ZERO).err()
+}
+
+fn restarted(withheld: Withheld) -> Finding {
+    match withheld.wait {
+        Some(wait) => {
+            let message = format!("it restarted or took over, and its vote counts again in {wait:.1?}");
+            Finding::new(Severity::Note, "restarted", message)
+        }
+        None => {
+            let message = "it does not report its uptime, so its vote does not count";
+            let finding = Finding::new(Severity::Error, "unknown_uptime", message);
+            finding.with_fix("permit INFO, or turn the restart guard off")
+        }
+    }
+}
+
+/// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
+fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
+    let (severity, message, fix) = match (facts::field(info, "aof_enabled")?, fsync) {
+        ("0", _) => (
+            Severity::Warning,
+            "a restart makes it forget who holds its locks (appendonly no)".to_owned(),
+            "set appendonly yes and appendfsync always, or turn the restart guard on",
+        ),
+        (_, "" | "always") => return None,
+        (_, fsync) => (
+            Severity::Note,
+            format!("a crash of its machine makes it forget the latest locks (appendfsync {fsync})"),
+            "set appendfsync always, or turn the restart guard on",
+        ),
+    };
+    Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
+}
+
+/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs; empty if it is unknown.
+fn replicas(info: &str, needed: &str) -> Vec<Finding> {
+    // A replica reports every second.
+    const LAG: u64 = 2;
+    let replicas: Vec<&str> = (0..).map_while(|n| facts::field(info, &format!("slave{n}"))).collect();
+    let mut findings = Vec::new();
+    for replica in &replicas {
+        let part = |name: &str| {
+            let mut parts = replica.split(',').filter_map(|part| part.split_once('='));
+            parts.find_map(|(part, value)| (part == name).then_some(value)).unwrap_or("?")
+        };
+        let (state, lag) = (part("state"), part("lag"));
+        if state != "online" || lag.parse().is_ok_and(|lag: u64| lag > LAG) {
+            let (ip, port) = (part("ip"), part("port"));
+            let message =
+                format!("its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it loses locks");
+            findings.push(Finding::new(Severity::Warning, "replica_behind", message));
+        }
+    }
+    let count = replicas.len();
+    if needed == "0" && count > 0 {
+        let message = "after a failover, it may still grant locks until it notices";
+        let fix = "set min-replicas-to-write 1 and min-replicas-max-lag 1";
+        findings.push(Finding::new(Severity::Note, "failover", message).with_fix(fix));
+    }
+    if needed == "1" && count == 1 {
+        let message = "after a failover, no lock can be taken until a replica follows the new primary";
+        findings.push(Finding::new(Severity::Note, "one_replica", message).with_fix("add a second replica"));
+    }
+    findings
+}
+
+/// Finds that too few replicas can confirm leases.
+fn unconfirmed(info: &str, needed: u32) -> Option<Finding> {
+    let count: u32 = facts::field(info, "connected_slaves")?.parse().ok()?;
+    let message =
+        format!("only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})");
+    (count < needed)
+        .then(|| Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_is_behind_is_a_warning() {
+        let info = |state, lag| {
+            format!("role:master\r\nslave0:ip=10.0.0.9,port=6379,state={state},offset=1,lag={lag}\r\n")
+        };
+        assert_eq!(replicas(&info("online", 1), "2"), []);
+        assert_eq!(replicas(&info("online", 1), ""), [], "the setting is unknown");
+        assert_eq!(replicas("role:master\r\n", "0"), []);
+        let behind = &replicas(&info("online", 12), "2")[0];
+        assert_eq!(behind.severity, Severity::Warning);
+        assert_eq!(
+            behind.message,
+            "its replica 10.0.0.9:6379 is behind (online, 12 s): a failover to it loses locks"
+        );
+        assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
+        let fix = replicas(&info("online", 0), "0")[0].fix.clone();
+        assert_eq!(fix.as_deref(), Some("set min-replicas-to-write 1 and min-replicas-max-lag 1"));
+        assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
+        assert_eq!(unconfirmed("connected_slaves:1\r\n", 1), None);
+        assert_eq!(
+            unconfirmed("connected_slaves:1\r\n", 2).map(|finding| finding.severity),
+            Some(Severity::Error)
+        );
+    }
+
+    #[test]
+    fn only_a_synchronous_log_keeps_every_lock() {
+        let severity =
+            |log, fsync| forgetting(&format!("aof_enabled:{log}\r\n"), fsync).map(|finding| finding.severity);
+        assert_eq!(severity(0, "everysec"), Some(Severity::Warning));
+        assert_eq!(severity(1, "everysec"), Some(Severity::Note));
+        assert_eq!(severity(1, "always"), None);
+        assert_eq!(severity(1, ""), None, "the setting is unknown");
+    }
+
+    #[test]
+    fn the_first_request_needs_time_to_connect() {
+        let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
+        let severity =
+            |millis| slowness(Duration::from_millis(millis), expiry).map(|finding| finding.severity);
+        assert_eq!([99, 100, 399].map(severity), [None, Some(Severity::Warning), Some(Severity::Warning)]);
+        assert_eq!(severity(400), Some(Severity::Error));
+    }
+}

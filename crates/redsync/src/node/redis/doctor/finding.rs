@@ -1,0 +1,57 @@
+//! What an operator should know about a node.
+
+use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::clean;
+
+/// Something about a node that its operator should know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// How bad it is.
+    pub severity: Severity,
+    /// A name for programs, such as `evicts_keys`.
+    pub kind: &'static str,
+    /// What is wrong, and what it means for locks. One line.
+    pub message: String,
+    /// What to do. `None` if the message says it, or if it is unknown.
+    pub fix: Option<String>,
+    /// What a person has to change before the node can grant locks.
+    pub remedy: Option<Remedy>,
+}
+
+/// How bad a [`Finding`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Locks are safe.
+    Note,
+    /// The node grants locks, but may lose them.
+    Warning,
+    /// The node grants no locks that count.
+    Error,
+}
+
+impl Finding {
+    /// A finding without a fix.
+    pub fn new(severity: Severity, kind: &'static str, message: impl Into<String>) -> Self {
+        let message = clean(&message.into(), NodeFault::MESSAGE_CHARS);
+        Self { severity, kind, message, fix: None, remedy: None }
+    }
+
+    /// Returns the finding with what to do about it.
+    #[must_use]
+    pub fn with_fix(self, fix: impl Into<String>) -> Self {
+        Self { fix: Some(clean(&fix.into(), NodeFault::MESSAGE_CHARS)), ..self }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: Remedy) -> Self {
+        Self { remedy: Some(remedy), ..self }
+    }
+}
+
+/// The node did not answer as it should.
+impl From<NodeFault> for Finding {
+    fn from(fault: NodeFault) -> Self {
+        let finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());
+        Self { remedy: fault.remedy(), ..finding }
+    }
+}

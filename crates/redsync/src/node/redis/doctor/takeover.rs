@@ -1,0 +1,143 @@
+//! How long a failover takes, and which expiry outlasts it.
+//!
+//! A holder keeps its lock if it can extend its lease on the new primary in time. So half of the expiry has to cover the time until a
+//! replica takes over, and the time for which a former primary that is cut off may go on granting. At worst, a third of the expiry is
+//! over when a primary fails, and `redsync run` ends its command when a sixth is left.
+
+use std::time::Duration;
+
+use crate::node::redis::client::Command;
+use crate::node::redis::connect::address::Target;
+use crate::node::redis::doctor::examine::text;
+use crate::node::redis::doctor::finding::{Finding, Severity};
+use crate::node::redis::servers::inquiry::ask_all;
+use crate::node::redis::servers::marker::Marker;
+use crate::node::redis::servers::slots::value_of;
+use crate::node::redis::wire::Value;
+use crate::node::redis::{RedisNode, Server};
+use crate::protocol::Expiry;
+
+impl RedisNode {
+    /// Finds that a failover may take longer than a lease lasts. `None` also if the servers do not show their settings.
+    pub(crate) async fn slow_failover(&self, expiry: Expiry, max_expiry: Expiry) -> Option<Finding> {
+        let (watch, silence, live) = match &self.server {
+            Server::Link(link) => {
+                let Target::Watched(watched) = &link.shared.dialler.address.target else { return None };
+                let question = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
+                let login = (&watched.login, &watched.account);
+                let answers = ask_all(&watched.sentinels, login, &question, |_| false).await;
+                let silence =
+                    answers.iter().filter_map(|(_, answer)| down_after(answer.as_ref().ok()?)).max();
+                (Watch::Sentinels, silence?, link.live()?)
+            }
+            Server::Cluster(cluster) => {
+                let shown =
+                    self.execute(Command::new("CONFIG").arg("GET").arg(Watch::Cluster.setting())).await;
+                (Watch::Cluster, text(shown).ok()?.parse().ok()?, cluster.link(None).await.ok()?.1.live()?)
+            }
+            Server::Client { .. } => return None,
+        };
+        let cut_off = live.marker.as_ref().map(Marker::cut_off)?;
+        watch.too_slow(
+            Duration::from_millis(silence),
+            cut_off,
+            expiry.as_duration(),
+            max_expiry.as_duration(),
+        )
+    }
+}
+
+/// Reads the answer to `SENTINEL MASTER`.
+fn down_after(answer: &Value) -> Option<u64> {
+    std::str::from_utf8(value_of(answer, Watch::Sentinels.setting())?).ok()?.parse().ok()
+}
+
+/// Who notices that a primary is silent.
+#[derive(Clone, Copy)]
+enum Watch {
+    Sentinels,
+    Cluster,
+}
+
+impl Watch {
+    const fn setting(self) -> &'static str {
+        match self {
+            Self::Sentinels => "down-after-milliseconds",
+            Self::Cluster => "cluster-node-timeout",
+        }
+    }
+
+    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how long a primary may be silent.
+    ///
+    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a `silence` of 1 s, 3.2 to 4.5 s with 2 s,
+    /// and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
+    fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
+        let takeover = match self {
+            Self::Sentinels => silence + Duration::from_millis(2_500),
+            Self::Cluster => silence * 3 / 2 + Duration::from_millis(1_500),
+        };
+        Duration::from_secs((2 * (takeover + cut_off)).as_millis().div_ceil(1_000) as u64)
+    }
+
+    fn too_slow(
+        self,
+        silence: Duration,
+        cut_off: Duration,
+        expiry: Duration,
+        max_expiry: Duration,
+    ) -> Option<Finding> {
+        const SILENCE: Duration = Duration::from_secs(1);
+        let least = self.least_expiry(silence, cut_off);
+        if least <= expiry {
+            return None;
+        }
+        let option = |expiry: Duration| match expiry > max_expiry {
+            true => format!("--expiry {expiry:?} and --max-expiry {expiry:?}"),
+            false => format!("--expiry {expiry:?}"),
+        };
+        let setting = self.setting();
+        let message = format!(
+            "in a failover, holders may lose locks with an expiry of less than {least:?} ({setting} {})",
+            silence.as_millis()
+        );
+        let (usual, more) = match self {
+            Self::Sentinels => (Duration::from_secs(3), " and min-replicas-max-lag 1"),
+            Self::Cluster => (Duration::from_secs(2), ""),
+        };
+        let fix = match silence > SILENCE || cut_off > usual {
+            true => format!(
+                "set {setting} 1000{more}, and use {}; or use {}",
+                option(self.least_expiry(SILENCE, usual)),
+                option(least)
+            ),
+            false => format!("use {}", option(least)),
+        };
+        Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_of_the_expiry_covers_the_takeover_and_the_former_primary() {
+        let seconds = Duration::from_secs;
+        let found = |watch: Watch, silence, cut_off, expiry| {
+            let found = watch.too_slow(seconds(silence), seconds(cut_off), seconds(expiry), seconds(10))?;
+            found.fix
+        };
+        assert_eq!(found(Watch::Cluster, 1, 2, 10), None);
+        assert_eq!(found(Watch::Cluster, 1, 2, 8).as_deref(), Some("use --expiry 10s"));
+        assert_eq!(
+            found(Watch::Cluster, 5, 6, 8).as_deref(),
+            Some(
+                "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s"
+            )
+        );
+        assert_eq!(
+            found(Watch::Sentinels, 1, 3, 8).as_deref(),
+            Some("use --expiry 13s and --max-expiry 13s")
+        );
+    }
+}

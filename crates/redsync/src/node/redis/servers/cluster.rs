@@ -1,0 +1,393 @@
+//! A Redis Cluster: each lock is on the primary that keeps its slot.
+//!
+//! The client learns from any member which primary keeps which slot. A member that does not keep a slot any more says who does. It
+//! has not applied the request then, so the client sends the request there. It never repeats a request whose outcome is unknown.
+//!
+//! A primary that hangs refuses nothing. So while a request is unanswered, the client asks the other members who keeps the slot.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use tokio::time::{sleep, timeout};
+
+use crate::node::redis::client::{Command, Effect, Reply};
+use crate::node::redis::connect::account::Account;
+use crate::node::redis::connect::address::{Address, Members, Target};
+use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::connect::link::Link;
+use crate::node::redis::pushes::Pushes;
+use crate::node::redis::servers::inquiry::{Answers, ask_all};
+use crate::node::redis::servers::slots::{
+    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
+};
+use crate::node::redis::wire::Value;
+use crate::node::{Applied, NodeFault};
+use crate::protocol::LockName;
+
+pub(crate) struct Cluster {
+    members: Members,
+    pushes: Arc<Pushes>,
+    view: Mutex<View>,
+    /// Held while the client asks for the slots.
+    asking: tokio::sync::Mutex<()>,
+}
+
+/// What the client knows of the cluster.
+#[derive(Default)]
+struct View {
+    /// The connection to each primary. It stays for as long as the primary has slots.
+    links: BTreeMap<HostAndPort, Arc<Link>>,
+    /// The primary that keeps each slot. Empty until the client has asked.
+    owners: Vec<Option<HostAndPort>>,
+    /// All servers that the client has heard of.
+    known: Vec<HostAndPort>,
+    /// The same text on all clients, whatever fails over: the least of all servers' ids.
+    identity: String,
+    /// When a request last waited in vain for a primary.
+    silent: BTreeMap<HostAndPort, Instant>,
+    /// When the client last asked for the slots, and why that failed.
+    asked_at: Option<Instant>,
+    failed: Option<NodeFault>,
+}
+
+impl Cluster {
+    pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
+        Self { members, pushes, view: Mutex::default(), asking: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.members.account
+    }
+
+    pub(crate) const fn needs_replicas(&self) -> bool {
+        self.members.replicas > 0
+    }
+
+    pub(crate) const fn may_fail_over(&self) -> bool {
+        self.members.may_fail_over()
+    }
+
+    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a slot that is just moving.
+    ///
+    /// The caller's deadline ends it. Requests that may be repeated are only those that a server has refused or never got.
+    pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
+        let slot = key_of(&command).map(slot_of);
+        let mut pause = FIRST_PAUSE;
+        for _ in 0..MOST_TRIES {
+            let (address, link) = self.link(slot).await?;
+            let value = match self.unless_replaced(slot, &address, link.exchange(command.clone())).await {
+                Ok(value) => value,
+                Err(fault) => {
+                    self.ask_again(&address).await;
+                    let has_moved = self.link(slot).await.is_ok_and(|(present, _)| present != address);
+                    match fault.applied() == Applied::No && has_moved {
+                        true => continue,
+                        false => return Err(fault),
+                    }
+                }
+            };
+            let Value::Error(error) = &value else { return Reply::read(value, self.account()) };
+            let target = redirection(error.details(), &address.0);
+            match (error.code(), target) {
+                ("MOVED", Some((slot, owner))) => {
+                    match owner {
+                        Redirected::To(owner) => self.moved(slot, &owner),
+                        // The map has its address.
+                        Redirected::Unnamed(_) => self.learn(self.ask_one(&address).await?),
+                    }
+                    if command.effect() == Effect::Queues {
+                        // The place names a channel on the former server.
+                        return Err(NodeFault::refused("MOVED", "the lock has just moved to another server"));
+                    }
+                }
+                ("ASK", Some((_, importer))) => {
+                    let mut value = value;
+                    for link in self.links_to(&importer) {
+                        value = link.exchange_while_moving(command.clone()).await?;
+                        if !has_moved(&value) {
+                            break;
+                        }
+                    }
+                    return Reply::read(value, self.account());
+                }
+                // Some of the lock's keys have moved, and others have not.
+                ("TRYAGAIN", _) => {
+                    sleep(pause).await;
+                    pause = (pause * 2).min(LAST_PAUSE);
+                }
+                ("READONLY" | "CLUSTERDOWN" | "MASTERDOWN", _) => {
+                    self.ask_again(&address).await;
+                    return Reply::read(value, self.account());
+                }
+                _ => return Reply::read(value, self.account()),
+            }
+        }
+        Err(NodeFault::refused(
+            "MOVED",
+            "the members of the cluster name each other for this lock, again and again",
+        ))
+    }
+
+    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client learns that this server keeps no
+    /// slots any more. It may still apply the request.
+    pub(crate) async fn unless_replaced<T>(
+        self: &Arc<Self>,
+        slot: Option<u16>,
+        address: &HostAndPort,
+        answer: impl Future<Output = Result<T, NodeFault>>,
+    ) -> Result<T, NodeFault> {
+        let mut answer = pin!(answer);
+        loop {
+            if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
+                return answer;
+            }
+            if !self.view().links.contains_key(address) {
+                let (host, port) = address;
+                let message =
+                    format!("{host}:{port} does not answer, and another server has taken its place");
+                return Err(NodeFault::disconnected(message));
+            }
+            let before = self.view().silent.insert(address.clone(), Instant::now());
+            if before.is_none_or(|at| at.elapsed() >= SOUGHT_FOR) {
+                tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
+            }
+        }
+    }
+
+    /// Asks the other members for the slots until the `silent` one keeps none, because a replica has taken over. Ends if no request has
+    /// waited for it for a while.
+    async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
+        while self.view().silent.get(&silent).is_some_and(|at| at.elapsed() < SOUGHT_FOR) {
+            let mut others = self.view().known.clone();
+            others.retain(|address| *address != silent);
+            if others.is_empty() {
+                return;
+            }
+            // One at a time, because all clients of the silent server ask now.
+            let other = others.swap_remove(rand::rng().random_range(0..others.len()));
+            if let Ok(Ok(map)) = timeout(ASKED_EVERY, self.ask_one(&other)).await
+                && !map.has_primary(&silent)
+            {
+                self.learn(map);
+                if let Some((_, successor)) = self.known_link(slot) {
+                    // The new primary's votes count a while after this.
+                    let _ = successor.connection().await;
+                }
+                return;
+            }
+            sleep(ASKED_EVERY).await;
+        }
+    }
+
+    /// Returns the connection to the primary that keeps `slot`, or to any primary.
+    pub(crate) async fn link(&self, slot: Option<u16>) -> Result<(HostAndPort, Arc<Link>), NodeFault> {
+        if let Some(found) = self.known_link(slot) {
+            return Ok(found);
+        }
+        self.ask().await?;
+        self.known_link(slot).ok_or_else(|| {
+            NodeFault::refused("CLUSTERDOWN", "no server of the cluster keeps the slot of this lock now")
+        })
+    }
+
+    /// As [`link`](Self::link), without asking the cluster.
+    pub(crate) fn known_link(&self, slot: Option<u16>) -> Option<(HostAndPort, Arc<Link>)> {
+        let view = self.view();
+        let owner = match slot {
+            Some(slot) => view.owners.get(usize::from(slot))?.as_ref()?,
+            None => view.owners.iter().flatten().next()?,
+        };
+        Some((owner.clone(), Arc::clone(view.links.get(owner)?)))
+    }
+
+    /// Returns the connection to the primary that keeps the lock `name`.
+    pub(crate) async fn link_of(&self, name: &LockName) -> Result<Arc<Link>, NodeFault> {
+        Ok(self.link(Some(slot_of(name.as_str().as_bytes()))).await?.1)
+    }
+
+    /// As [`link_of`](Self::link_of), without asking the cluster.
+    pub(crate) fn known_link_of(&self, name: &LockName) -> Option<Arc<Link>> {
+        Some(self.known_link(Some(slot_of(name.as_str().as_bytes())))?.1)
+    }
+
+    /// Returns the connections to all primaries with their addresses, in a lasting order.
+    pub(crate) async fn links(&self) -> Result<Vec<(String, Arc<Link>)>, NodeFault> {
+        self.link(None).await?;
+        let named =
+            |((host, port), link): (&HostAndPort, &Arc<Link>)| (format!("{host}:{port}"), Arc::clone(link));
+        Ok(self.view().links.iter().map(named).collect())
+    }
+
+    /// Returns a text that identifies the cluster.
+    pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
+        self.ask().await?;
+        Ok(format!("redis cluster {}", self.view().identity))
+    }
+
+    /// Records that `owner` keeps `slot` now.
+    fn moved(&self, slot: u16, owner: &HostAndPort) {
+        self.link_to(owner);
+        if let Some(present) = self.view().owners.get_mut(usize::from(slot)) {
+            *present = Some(owner.clone());
+        }
+    }
+
+    /// Returns the connection to the server that a redirection names. If its name is unknown, returns those to all primaries that it may
+    /// be.
+    fn links_to(&self, named: &Redirected) -> Vec<Arc<Link>> {
+        match named {
+            Redirected::To(address) => vec![self.link_to(address)],
+            Redirected::Unnamed(port) => {
+                let view = self.view();
+                let links = view.links.iter().filter(|((_, own), _)| own == port);
+                links.map(|(_, link)| Arc::clone(link)).collect()
+            }
+        }
+    }
+
+    fn link_to(&self, address: &HostAndPort) -> Arc<Link> {
+        let mut view = self.view();
+        let link = view.links.entry(address.clone());
+        Arc::clone(link.or_insert_with(|| Arc::new(self.open(address))))
+    }
+
+    fn open(&self, address: &HostAndPort) -> Link {
+        let Members { login, account, failover, replicas, label, .. } = &self.members;
+        // A host that no certificate can name fails when the client connects to it.
+        let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp { host: String::new(), port: 0 });
+        let label = format!("{label} ({}:{})", address.0, address.1);
+        let (login, account, failover, replicas) = (login.clone(), account.clone(), *failover, *replicas);
+        let target = Target::Server(endpoint);
+        Link::new(Address { target, login, account, label, failover, replicas }, Arc::clone(&self.pushes))
+    }
+
+    fn endpoint(&self, (host, port): &HostAndPort) -> Option<Endpoint> {
+        self.members.seeds.first()?.at(host.clone(), *port).ok()
+    }
+
+    /// Asks for the slots anew, because the server at `suspect` does not do its part. A server that fails often is asked about only a
+    /// few times a second.
+    async fn ask_again(&self, suspect: &HostAndPort) {
+        let is_recent = self.view().asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
+        if !is_recent && self.ask().await.is_ok() {
+            tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
+        }
+    }
+
+    /// Asks one member for the slots.
+    async fn ask_one(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
+        let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
+        let answers =
+            ask_all(&endpoint, (&self.members.login, &self.members.account), &slots(), |_| false).await;
+        let answer = answers.into_iter().next().map(|(_, answer)| answer).transpose()?;
+        let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
+        map.ok_or_else(|| NodeFault::unreachable("the cluster has no slots yet"))
+    }
+
+    /// Asks all known members which primary keeps which slots, and takes the first answer.
+    async fn ask(&self) -> Result<(), NodeFault> {
+        let before = self.view().asked_at;
+        let _asking = self.asking.lock().await;
+        {
+            let view = self.view();
+            let is_recent = view.asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
+            if view.asked_at != before || (view.failed.is_some() && is_recent) {
+                // Another caller has asked meanwhile, or no member answered a moment ago.
+                return view.failed.clone().map_or(Ok(()), Err);
+            }
+        }
+        let mut hosts: Vec<HostAndPort> =
+            self.members.seeds.iter().filter_map(Endpoint::host_and_port).collect();
+        let known = self.view().known.clone();
+        for address in known {
+            if !hosts.contains(&address) {
+                hosts.push(address);
+            }
+        }
+        let endpoints: Vec<Endpoint> = hosts.iter().filter_map(|address| self.endpoint(address)).collect();
+        let read = |answers: &Answers| {
+            answers.iter().find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
+        };
+        let login = (&self.members.login, &self.members.account);
+        let answers = ask_all(&endpoints, login, &slots(), |answers| read(answers).is_some()).await;
+        match read(&answers) {
+            Some(map) => {
+                self.learn(map);
+                Ok(())
+            }
+            None => {
+                let faults = answers.into_iter().filter_map(|(_, answer)| answer.err());
+                let fault = faults.max_by_key(|fault| fault.remedy().is_some());
+                let fault = fault.unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
+                let mut view = self.view();
+                (view.asked_at, view.failed) = (Some(Instant::now()), Some(fault.clone()));
+                Err(fault)
+            }
+        }
+    }
+
+    fn learn(&self, map: SlotMap) {
+        let mut owners = vec![None; usize::from(SLOTS)];
+        for (first, last, primary) in &map.ranges {
+            let range = usize::from(*first)..=usize::from(*last).min(owners.len() - 1);
+            owners[range].fill(Some(primary.address.clone()));
+            self.link_to(&primary.address);
+        }
+        let mut view = self.view();
+        let has_moved = !view.owners.is_empty() && view.owners != owners;
+        view.links.retain(|address, _| map.has_primary(address));
+        view.silent.retain(|address, _| map.has_primary(address));
+        view.identity = map.members.iter().map(|member| member.id.clone()).min().unwrap_or_default();
+        view.known = map.members.into_iter().map(|member| member.address).collect();
+        (view.owners, view.asked_at, view.failed) = (owners, Some(Instant::now()), None);
+        drop(view);
+        if has_moved {
+            // Waiters set their places on the new servers.
+            self.pushes.interrupted();
+        }
+    }
+
+    fn view(&self) -> MutexGuard<'_, View> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn slots() -> Command {
+    Command::new("CLUSTER").arg("SLOTS")
+}
+
+/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it for their first argument.
+fn key_of(command: &Command) -> Option<&[u8]> {
+    let mut parts = command.parts();
+    match parts.next()? {
+        b"SET" | b"GET" | b"SPUBLISH" => parts.next(),
+        b"EVALSHA" | b"EVAL" => parts.nth(2),
+        _ => None,
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.members.label)
+    }
+}
+
+/// How often one request may be redirected or repeated.
+const MOST_TRIES: u32 = 100;
+
+/// The pauses while a slot is moving.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const LAST_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often failures make the client ask for the slots at most.
+const ASKED_EVERY: Duration = Duration::from_millis(200);
+
+/// How long a request may be unanswered before the client asks other members.
+const SILENCE: Duration = Duration::from_millis(200);
+
+/// How long the client goes on asking them after a request has waited in vain. Longer than the pauses between two tries to renew.
+const SOUGHT_FOR: Duration = Duration::from_secs(2);

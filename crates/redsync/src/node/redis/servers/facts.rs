@@ -1,0 +1,356 @@
+//! What a server says about itself: who it is, since when it remembers its leases, and what makes it unfit to
+//! hold locks.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::node::redis::client::Command;
+use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::clean;
+
+/// What a server said about itself at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Facts {
+    /// A new one for each start of the server.
+    run_id: String,
+    /// The id of the server's data history. A promotion begins a new history.
+    replication_id: String,
+    is_replica: bool,
+    /// True for a member of a cluster.
+    pub(crate) is_cluster: bool,
+    pub(crate) delete_if: Option<DeleteIf>,
+    /// True if the server was a replica before, or if it is a primary that restarted with its data. INFO does
+    /// not tell the two apart. A replica may lack leases that its former primary granted.
+    has_former_history: bool,
+    /// The latest possible start of the server. The runtime's clock stops during suspend, which only makes
+    /// the server look younger.
+    started: Instant,
+    /// When the client first saw this server in the place of another, or promoted.
+    took_over: Option<Instant>,
+    has_replicas: bool,
+    /// True if the server refuses to write once its replicas are out of reach.
+    stops_when_cut_off: bool,
+    pub(crate) health_warnings: Vec<String>,
+}
+
+impl Facts {
+    /// The INFO commands for [`read`](Self::read), in its order.
+    pub(crate) fn questions() -> [Command; 3] {
+        ["server", "replication", "memory"].map(|section| Command::new("INFO").arg(section))
+    }
+
+    /// Reads the replies to [`questions`](Self::questions), all of which had arrived at `now`. `None` if the
+    /// server does not show its uptime.
+    pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
+        let [server, replication, memory] = answers;
+        let uptime: u64 = field(server, "uptime_in_seconds")?.parse().ok()?;
+        let replication_id = field(replication, "master_replid").unwrap_or_default();
+        // Zeros mean that there was none.
+        let former = field(replication, "master_replid2").unwrap_or_default();
+        Some(Self {
+            run_id: field(server, "run_id")?.to_owned(),
+            replication_id: replication_id.to_owned(),
+            is_replica: field(replication, "role") == Some("slave"),
+            // Valkey has its own name for this field.
+            is_cluster: ["redis_mode", "server_mode"]
+                .iter()
+                .any(|mode| field(server, mode) == Some("cluster")),
+            delete_if: DeleteIf::of(server),
+            has_former_history: former.bytes().any(|digit| digit != b'0'),
+            // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its start and
+            // the time in whole seconds, so its uptime may be up to one second too long.
+            started: now
+                .checked_sub(Duration::from_secs(uptime.saturating_sub(1)))
+                .unwrap_or_else(|| earliest(now)),
+            took_over: None,
+            has_replicas: field(replication, "connected_slaves").is_some_and(|number| number != "0"),
+            // The server shows this field if min-replicas-to-write is set.
+            stops_when_cut_off: field(replication, "min_slaves_good_slaves").is_some(),
+            health_warnings: health_warnings(replication, memory),
+        })
+    }
+
+    /// Combines the facts with what the client knew before of the same node, whose server was last alive at
+    /// `alive`.
+    ///
+    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not remember the
+    /// leases that were granted before.
+    fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
+        let is_promoted = earlier.is_replica && !self.is_replica;
+        if self.run_id != earlier.run_id {
+            // A server that restarted here began after it was last alive. One that claims to be older is
+            // another server, or its clock was set ahead and its uptime is wrong.
+            let is_restarted = self.started >= alive && !is_promoted && !self.has_former_history;
+            self.took_over = (!is_restarted).then_some(now);
+        } else if is_promoted || self.replication_id != earlier.replication_id {
+            self.took_over = Some(now);
+        } else {
+            // Both bounds are right. The earlier one is closer.
+            self.started = self.started.min(earlier.started);
+            self.took_over = earlier.took_over;
+        }
+        self
+    }
+
+    /// Returns for how long the server has certainly remembered every lease that was granted in its place.
+    pub(crate) fn uptime(&self, now: Instant) -> Duration {
+        // A replica grants nothing, so a grant means that it was promoted a moment ago.
+        let since =
+            if self.is_replica { now } else { self.took_over.unwrap_or(self.started).max(self.started) };
+        now.saturating_duration_since(since)
+    }
+
+    pub(crate) fn run_id(&self) -> &str {
+        &self.run_id
+    }
+
+    pub(crate) const fn is_replica(&self) -> bool {
+        self.is_replica
+    }
+
+    /// Adds what matters only if another server may take this one's place.
+    pub(crate) fn may_fail_over(&mut self) {
+        if self.has_replicas && !self.stops_when_cut_off {
+            self.health_warnings.push(CUT_OFF.to_owned());
+        }
+    }
+
+    /// Adds that the client has not checked the server's certificate.
+    pub(crate) fn warn_unverified(&mut self) {
+        self.health_warnings.push(UNVERIFIED.to_owned());
+    }
+}
+
+/// A command that deletes a key only if it has a certain value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DeleteIf {
+    /// Valkey 9.0 and later.
+    Delifeq,
+    /// Redis 8.4 and later.
+    Delex,
+}
+
+impl DeleteIf {
+    fn of(server: &str) -> Option<Self> {
+        let version = |name| {
+            let mut numbers = field(server, name)?.split('.').map(|number| number.parse::<u32>().ok());
+            Some((numbers.next()??, numbers.next()??))
+        };
+        match version("valkey_version") {
+            Some(valkey) => (valkey >= (9, 0)).then_some(Self::Delifeq),
+            None => (version("redis_version")? >= (8, 4)).then_some(Self::Delex),
+        }
+    }
+}
+
+const UNVERIFIED: &str = "with tls=insecure, an attacker on the way can pretend to be this server and grant locks; name its certificate \
+                          instead: ca=FILE";
+
+const CUT_OFF: &str = "if it is cut off and replaced, it goes on granting locks; set min-replicas-to-write 1 and \
+                       min-replicas-max-lag 1";
+
+/// The history of a node's server.
+#[derive(Debug, Default)]
+pub(crate) struct Seen(Mutex<History>);
+
+#[derive(Debug, Default)]
+struct History {
+    /// The latest facts. `None` if the server refused to show them.
+    last: Option<Arc<Facts>>,
+    /// The latest facts that any server in this place has shown, and when it was last alive.
+    known: Option<(Arc<Facts>, Instant)>,
+}
+
+impl Seen {
+    /// Records what the server says now. `None` if it refuses.
+    pub(crate) fn note(&self, facts: Option<Facts>) -> Option<Arc<Facts>> {
+        let now = Instant::now();
+        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        history.last = facts.map(|facts| {
+            Arc::new(match &history.known {
+                Some((earlier, alive)) => facts.after(earlier, *alive, now),
+                None => facts,
+            })
+        });
+        if let Some(facts) = &history.last {
+            history.known = Some((Arc::clone(facts), now));
+        }
+        history.last.clone()
+    }
+
+    /// Records the end of the connection. The server may have been alive until now.
+    pub(crate) fn note_end(&self) {
+        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, alive)) = &mut history.known {
+            *alive = Instant::now();
+        }
+    }
+
+    pub(crate) fn last(&self) -> Option<Arc<Facts>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).last.clone()
+    }
+}
+
+/// Returns the reason if the server that sent this answer to `INFO server` cannot keep locks at all.
+pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
+    let mode = ["redis_mode", "server_mode"].iter().find_map(|mode| field(server, mode));
+    (mode == Some("sentinel")).then(|| {
+        NodeFault::unreachable(
+            "this is a Sentinel, which keeps no locks; write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters",
+        )
+        .with_remedy(Remedy::Node)
+    })
+}
+
+/// Returns the earliest instant that this machine can represent, for a server that has been up for longer.
+pub(crate) fn earliest(now: Instant) -> Instant {
+    let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
+    reachable.fold(now, |instant, step| instant.checked_sub(step).unwrap_or(instant))
+}
+
+/// Returns the value of the field `name` in an answer to INFO.
+pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = info.lines().filter_map(|line| line.split_once(':'));
+    fields.find_map(|(field, value)| (field == name).then(|| value.trim()))
+}
+
+/// How many characters of a server's words a warning quotes.
+const SHOWN: usize = 100;
+
+fn health_warnings(replication: &str, memory: &str) -> Vec<String> {
+    let flaws = replica(replication).into_iter().chain(eviction(memory));
+    flaws.map(|(what, fix)| format!("{what}; {fix}")).collect()
+}
+
+/// If the server is a replica, returns what that means, and what to do.
+pub(crate) fn replica(replication: &str) -> Option<(String, &'static str)> {
+    if field(replication, "role") != Some("slave") {
+        return None;
+    }
+    let primary = clean(field(replication, "master_host").unwrap_or("another server"), SHOWN);
+    let port = field(replication, "master_port").map(|port| format!(":{}", clean(port, SHOWN)));
+    let port = port.unwrap_or_default();
+    let what = format!("it is a replica of {primary}{port}, and grants no locks");
+    Some((what, "name an independent server instead"))
+}
+
+/// If the server may evict keys, returns what that means, and what to do.
+pub(crate) fn eviction(memory: &str) -> Option<(String, &'static str)> {
+    let is_limited = field(memory, "maxmemory").is_some_and(|limit| limit != "0");
+    let policy = field(memory, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
+    let policy = clean(policy, SHOWN);
+    let what = format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
+    Some((what, "set noeviction"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn facts(run_id: &str, uptime: u64, role: &str, now: Instant) -> Facts {
+        let server = format!("# Server\r\nrun_id:{run_id}\r\nuptime_in_seconds:{uptime}\r\n");
+        let replication = format!("role:{role}\r\nmaster_replid:0123\r\n");
+        Facts::read(&[server, replication, String::new()], now).unwrap()
+    }
+
+    /// An instant far enough from the machine's start to subtract from.
+    fn now() -> Instant {
+        Instant::now() + Duration::from_secs(1_000)
+    }
+
+    #[test]
+    fn whole_seconds_are_counted_conservatively() {
+        let now = now();
+        assert_eq!(facts("a", 0, "master", now).uptime(now), Duration::ZERO);
+        assert_eq!(facts("a", 1, "master", now).uptime(now), Duration::ZERO);
+        assert_eq!(facts("a", 10, "master", now).uptime(now + SECOND / 2), 9 * SECOND + SECOND / 2);
+    }
+
+    #[test]
+    fn an_extreme_uptime_does_not_overflow() {
+        let now = now();
+        assert!(facts("a", u64::MAX, "master", now).uptime(now) >= 1_000 * SECOND);
+    }
+
+    #[test]
+    fn a_server_without_an_uptime_has_no_facts() {
+        let answers = ["run_id:a\r\n".into(), String::new(), String::new()];
+        assert!(Facts::read(&answers, now()).is_none());
+    }
+
+    #[test]
+    fn a_second_uptime_never_makes_a_server_younger() {
+        let first = now();
+        let earlier = facts("a", 10, "master", first);
+        // The second uptime alone is rounded down, and would make the server look younger.
+        let again = facts("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
+        assert_eq!(again.uptime(first + SECOND), 10 * SECOND);
+    }
+
+    #[test]
+    fn a_restarted_server_counts_from_its_start() {
+        let died = now();
+        let earlier = facts("a", 500, "master", died - 100 * SECOND);
+        let seen = died + 10 * SECOND;
+        let restarted = facts("b", 9, "master", seen).after(&earlier, died, seen);
+        assert_eq!(restarted.uptime(seen), 8 * SECOND);
+    }
+
+    #[test]
+    fn an_older_server_in_its_place_counts_from_the_first_connection() {
+        let died = now();
+        let earlier = facts("a", 500, "master", died - 100 * SECOND);
+        let seen = died + 10 * SECOND;
+        let another = facts("b", 900, "master", seen).after(&earlier, died, seen);
+        assert_eq!(another.uptime(seen), Duration::ZERO);
+    }
+
+    #[test]
+    fn an_unseen_promotion_counts_from_the_next_connection() {
+        let (last_seen, now) = (now(), now() + 600 * SECOND);
+        let earlier = facts("a", 500, "master", last_seen);
+        let promoted = Facts { has_former_history: true, ..facts("b", 500, "master", now) };
+        assert_eq!(promoted.after(&earlier, last_seen, now).uptime(now), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_promoted_replica_counts_its_uptime_from_its_promotion() {
+        let first = now();
+        let replica = facts("a", 500, "slave", first);
+        assert_eq!(replica.uptime(first), Duration::ZERO, "what it grants, it grants as a primary");
+        let promoted = facts("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
+        assert_eq!(promoted.uptime(first + SECOND), Duration::ZERO);
+        let again = facts("a", 503, "master", first + 3 * SECOND).after(
+            &promoted,
+            first + 2 * SECOND,
+            first + 3 * SECOND,
+        );
+        assert_eq!(again.uptime(first + 3 * SECOND), 2 * SECOND);
+    }
+
+    #[test]
+    fn a_refused_info_keeps_the_known_history() {
+        let seen = Seen::default();
+        seen.note(Some(facts("a", 500, "slave", Instant::now())));
+        assert!(seen.note(None).is_none());
+        let promoted = seen.note(Some(facts("a", 500, "master", Instant::now()))).unwrap();
+        assert!(promoted.uptime(Instant::now()) < SECOND);
+    }
+
+    #[test]
+    fn a_memory_limit_is_a_health_warning_only_with_eviction() {
+        let memory = |limit, policy| {
+            health_warnings("", &format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"))
+        };
+        assert_eq!(memory("0", "allkeys-lru").len(), 0);
+        assert_eq!(memory("1000", "noeviction").len(), 0);
+        assert_eq!(
+            memory("1000", "volatile-ttl"),
+            [
+                "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); set noeviction"
+            ]
+        );
+    }
+}

@@ -1,0 +1,140 @@
+//! One question to several servers at once, each on a connection of its own: who is the primary, who keeps which slots.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::node::NodeFault;
+use crate::node::redis::client::Command;
+use crate::node::redis::connect::account::Account;
+use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::connect::login::Login;
+use crate::node::redis::connect::stream::{FirstBytes, connect};
+use crate::node::redis::faults::{connect_fault, disconnect_before_use, refused, socket_fault};
+use crate::node::redis::wire::{Broken, Driver, Value, Wire};
+
+/// What each server answered, by its index.
+pub(crate) type Answers = Vec<(usize, Result<Value, NodeFault>)>;
+
+/// Asks all `servers` at once. Returns the answers as soon as `is_enough` accepts them, and those of the first half second
+/// otherwise. If no server has answered by then, waits for the first.
+///
+/// Cancel safe: the question changes nothing.
+pub(crate) async fn ask_all(
+    servers: &[Endpoint],
+    (login, account): (&Login, &Account),
+    question: &Command,
+    is_enough: impl Fn(&Answers) -> bool,
+) -> Answers {
+    let lines: Vec<Line> = servers.iter().map(|_| Line::default()).collect();
+    ask_again(&lines, servers, (login, account), question, is_enough).await
+}
+
+/// As [`ask_all`]. Connections stay open in `lines` for the next question, one for each server.
+pub(crate) async fn ask_again(
+    lines: &[Line],
+    servers: &[Endpoint],
+    (login, account): (&Login, &Account),
+    question: &Command,
+    is_enough: impl Fn(&Answers) -> bool,
+) -> Answers {
+    type Asking<'a> = Pin<Box<dyn Future<Output = Result<Value, NodeFault>> + Send + 'a>>;
+    let mut asking: Vec<(usize, Asking<'_>)> = Vec::with_capacity(servers.len());
+    for (index, (line, server)) in lines.iter().zip(servers).enumerate() {
+        asking.push((index, Box::pin(line.ask(server, login, account, question))));
+    }
+    let mut answers = Answers::new();
+    let mut patience = Box::pin(tokio::time::sleep(PATIENCE));
+    let mut is_late = false;
+    poll_fn(|context| {
+        asking.retain_mut(|(index, asked)| match asked.as_mut().poll(context) {
+            Poll::Pending => true,
+            Poll::Ready(answer) => {
+                answers.push((*index, answer));
+                false
+            }
+        });
+        is_late = is_late || patience.as_mut().poll(context).is_ready();
+        let has_answer = answers.iter().any(|(_, answer)| answer.is_ok());
+        match asking.is_empty() || is_enough(&answers) || (is_late && has_answer) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
+    answers
+}
+
+/// A connection to one server that is idle between two questions.
+#[derive(Default)]
+pub(crate) struct Line(Mutex<Option<Open>>);
+
+struct Open {
+    wire: Arc<Wire>,
+    /// Moves the connection's bytes while it is polled.
+    driver: Driver,
+}
+
+impl Line {
+    async fn ask(
+        &self,
+        server: &Endpoint,
+        login: &Login,
+        account: &Account,
+        question: &Command,
+    ) -> Result<Value, NodeFault> {
+        // If the caller gives up, the connection ends. It may never answer.
+        let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let answered = match idle {
+            Some(mut open) => open.ask(question).await.ok().map(|answer| (open, answer)),
+            None => None,
+        };
+        let (open, answer) = match answered {
+            Some(answered) => answered,
+            None => {
+                let mut open = open(server, login, account).await?;
+                let answer = open.ask(question).await.map_err(|broken| disconnect_before_use(&broken))?;
+                (open, answer)
+            }
+        };
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(open);
+        match answer {
+            Value::Error(error) => Err(refused(error.code(), error.details(), account)),
+            answer => Ok(answer),
+        }
+    }
+}
+
+impl Open {
+    async fn ask(&mut self, question: &Command) -> Result<Value, Broken> {
+        let mut answer = self.wire.send(question);
+        tokio::select! {
+            biased;
+            answer = &mut answer => answer,
+            // It has failed what was asked.
+            () = &mut self.driver => answer.await,
+        }
+    }
+}
+
+async fn open(server: &Endpoint, login: &Login, account: &Account) -> Result<Open, NodeFault> {
+    let first = FirstBytes::default();
+    let transport = connect(server, &first).await;
+    let transport =
+        transport.map_err(|error| socket_fault(&error, &first.read(), server.has_tls(), account))?;
+    let (wire, driver) = Wire::new(transport, Box::new(|_| ()));
+    let mut open = Open { wire, driver };
+    for greeting in login.commands(true) {
+        match open.ask(&greeting).await {
+            Ok(Value::Error(error)) => return Err(refused(error.code(), error.details(), account)),
+            Ok(_) => {}
+            Err(broken) => return Err(connect_fault(&broken, &first.read(), server.has_tls(), account)),
+        }
+    }
+    Ok(open)
+}
+
+/// How long slow servers are waited for once another has answered.
+const PATIENCE: Duration = Duration::from_millis(500);

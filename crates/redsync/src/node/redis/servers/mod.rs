@@ -1,0 +1,10 @@
+//! Who a server is, and who takes its place: restarts, replicas, Sentinel and clusters.
+
+pub(crate) mod cluster;
+pub(crate) mod facts;
+pub(crate) mod inquiry;
+pub(crate) mod marker;
+pub(crate) mod replicas;
+pub(crate) mod rounds;
+pub(crate) mod sentinel;
+pub(crate) mod slots;

@@ -1,0 +1,297 @@
+//! A server that Sentinel watches: the sentinels know which one is the primary.
+//!
+//! Before each connection, the client asks all sentinels at once and goes to the address that most of them name. A sentinel may be
+//! out of date, so the server itself has to say that it is the primary.
+//!
+//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting leases. So the client asks the
+//! sentinels again while it works, and leaves a server that they no longer name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::clock::{Clock, SystemClock};
+use crate::node::redis::client::Command;
+use crate::node::redis::connect::account::Account;
+use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::connect::login::Login;
+use crate::node::redis::servers::inquiry::{Answers, Line, ask_again};
+use crate::node::redis::wire::Value;
+use crate::node::{NodeFault, Remedy};
+use crate::protocol::Instant;
+
+/// A primary, by the name that its sentinels have for it.
+#[derive(Clone)]
+pub(crate) struct Watched {
+    pub(crate) sentinels: Vec<Endpoint>,
+    /// The login to the sentinels. They do not know the servers' users.
+    pub(crate) login: Login,
+    pub(crate) account: Account,
+    pub(crate) primary: String,
+}
+
+/// An address, or `None` from a sentinel that does not know the name.
+type Named = Option<(String, u16)>;
+
+impl Watched {
+    /// Asks the sentinels where the primary is. Keeps the connections to them for the next question.
+    ///
+    /// # Errors
+    ///
+    /// If no sentinel answers, or if none knows the name.
+    pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
+        let asked = SystemClock.now();
+        let lines: Vec<Line> = self.sentinels.iter().map(|_| Line::default()).collect();
+        let is_decided = |answers: &Answers| self.decided(answers).is_some();
+        let login = (&self.login, &self.account);
+        let answers = ask_again(&lines, &self.sentinels, login, &self.question(), is_decided).await;
+        match most_named(&answers) {
+            Some((Some((host, port)), _)) => {
+                let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
+                    NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
+                })?;
+                let said =
+                    Said { asked, named: asked, is_awaited: true, is_replaced: false, waits_since: None };
+                let named = Some((host, port));
+                let sentinels =
+                    Sentinels { watched: self.clone(), lines, server: named, said: watch::Sender::new(said) };
+                Ok((server, sentinels))
+            }
+            Some((None, _)) => {
+                let name = &self.primary;
+                let message =
+                    format!("the sentinels watch no primary called {name:?}; `SENTINEL masters` lists them");
+                Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
+            }
+            None => Err(silent(answers)),
+        }
+    }
+
+    fn question(&self) -> Command {
+        Command::new("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.primary)
+    }
+
+    /// Returns the answer that more than half of all sentinels gave.
+    fn decided(&self, answers: &Answers) -> Option<Named> {
+        let (named, votes) = most_named(answers)?;
+        (votes > self.sentinels.len() / 2).then_some(named)
+    }
+}
+
+/// The sentinels of an open connection, which asks them again.
+///
+/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its server within [`RECENT`]. If they are
+/// silent, it counts nevertheless. Otherwise no lock could be taken while they are down.
+pub(crate) struct Sentinels {
+    watched: Watched,
+    lines: Vec<Line>,
+    /// The server to which the connection leads.
+    server: Named,
+    said: watch::Sender<Said>,
+}
+
+#[derive(Clone, Copy)]
+struct Said {
+    /// When the client last asked.
+    asked: Instant,
+    /// When it sent the last question to which the sentinels have answered with this server.
+    named: Instant,
+    /// False if they did not answer in time. No request waits for them then.
+    is_awaited: bool,
+    /// True if they name another server.
+    is_replaced: bool,
+    /// Since when requests wait for their word. One with a short deadline is over before they count as silent.
+    waits_since: Option<Instant>,
+}
+
+impl Sentinels {
+    /// Asks again, in `runtime`, if the last question was a second ago. Calls `leave` if they name another server.
+    pub(crate) fn ask(self: &Arc<Self>, runtime: &Handle, leave: impl FnOnce() + Send + 'static) {
+        let now = SystemClock.now();
+        let is_due = self.said.send_if_modified(|said| {
+            let since = now.saturating_since(said.asked);
+            if since < ASKED_EVERY {
+                return false;
+            }
+            // A client that was idle may wait for them, although they were silent.
+            *said = Said { asked: now, is_awaited: said.is_awaited || since >= RECENT, ..*said };
+            true
+        });
+        if !is_due {
+            return;
+        }
+        let sentinels = Arc::clone(self);
+        runtime.spawn(async move {
+            if sentinels.hear(now).await == Heard::Another {
+                leave();
+            }
+        });
+    }
+
+    /// Asks them all. Requests need not wait for the slowest.
+    async fn hear(&self, asked: Instant) -> Heard {
+        let Watched { sentinels, login, account, .. } = &self.watched;
+        let is_replaced = |answers: &Answers| {
+            let named = self.watched.decided(answers).flatten();
+            if named == self.server {
+                self.note(asked, Heard::This);
+            }
+            named.is_some() && named != self.server
+        };
+        let question = self.watched.question();
+        let answers = ask_again(&self.lines, sentinels, (login, account), &question, is_replaced);
+        let heard = match timeout(ASKED_EVERY, answers).await {
+            Ok(answers) => self.judge(&answers),
+            Err(_) => Heard::Nothing,
+        };
+        self.note(asked, heard);
+        heard
+    }
+
+    fn judge(&self, answers: &Answers) -> Heard {
+        match most_named(answers) {
+            Some((named, _)) if named == self.server => Heard::This,
+            // They do not know the primary.
+            Some((None, _)) | None => Heard::Nothing,
+            Some((_, votes)) if votes == votes_for(&self.server, answers) => Heard::Nothing,
+            Some(_) => Heard::Another,
+        }
+    }
+
+    fn note(&self, asked: Instant, heard: Heard) {
+        self.said.send_modify(|said| match heard {
+            Heard::This => {
+                *said = Said { named: said.named.max(asked), is_awaited: true, waits_since: None, ..*said };
+            }
+            Heard::Another => said.is_replaced = true,
+            Heard::Nothing => (said.is_awaited, said.waits_since) = (false, None),
+        });
+    }
+
+    /// Waits until they have named the server lately, or are silent.
+    ///
+    /// # Errors
+    ///
+    /// If they name another one. The answer that has just arrived does not count then.
+    pub(crate) async fn confirm(&self) -> Result<(), NodeFault> {
+        let now = SystemClock.now();
+        let is_settled =
+            |said: &Said| said.is_replaced || !said.is_awaited || now.saturating_since(said.named) < RECENT;
+        let mut said = *self.said.borrow();
+        if !is_settled(&said) {
+            let mut changes = self.said.subscribe();
+            // They may have answered just now. No later request may count this wait then.
+            self.said.send_modify(|said| {
+                if !is_settled(said) {
+                    said.waits_since.get_or_insert(now);
+                }
+            });
+            let waited = now.saturating_since(said.waits_since.unwrap_or(now));
+            match timeout(PATIENCE.saturating_sub(waited), changes.wait_for(is_settled)).await {
+                Ok(Ok(settled)) => said = *settled,
+                _ => self.note(now, Heard::Nothing),
+            }
+        }
+        match said.is_replaced {
+            true => Err(NodeFault::disconnected("the sentinels name another primary by now")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// What the sentinels have answered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Heard {
+    This,
+    Another,
+    /// Most of them are silent, or they do not agree.
+    Nothing,
+}
+
+/// How often a client asks them at most.
+const ASKED_EVERY: Duration = Duration::from_secs(1);
+
+/// How old their word may be when an answer of the server arrives. A client that works all the time asks before that, and never waits.
+const RECENT: Duration = Duration::from_secs(2);
+
+/// For how long a former primary may go on granting leases that count. The sentinels tell each other of a takeover within a second.
+pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long requests wait for them.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a sentinel may have lost
+/// its configuration.
+fn most_named(answers: &Answers) -> Option<(Named, usize)> {
+    let counted = named(answers).map(|answer| (votes_for(&answer, answers), answer));
+    let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;
+    Some((most, votes))
+}
+
+fn votes_for(server: &Named, answers: &Answers) -> usize {
+    named(answers).filter(|answer| answer == server).count()
+}
+
+fn named(answers: &Answers) -> impl Iterator<Item = Named> {
+    answers.iter().filter_map(|(_, answer)| address(answer.as_ref().ok()?))
+}
+
+/// Reads a sentinel's answer: host and port, or nil. `None` if it is neither.
+fn address(answer: &Value) -> Option<Named> {
+    match answer {
+        Value::Nil => Some(None),
+        Value::Array(parts) => match parts.as_slice() {
+            [Value::Text(host), Value::Text(port)] => {
+                let port = std::str::from_utf8(port).ok()?.parse().ok()?;
+                Some(Some((String::from_utf8(host.clone()).ok()?, port)))
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns why no sentinel has said anything useful.
+fn silent(answers: Answers) -> NodeFault {
+    let faults = answers.into_iter().filter_map(|(_, answer)| answer.err());
+    // A fault that a person can correct is worth more than a refused connection.
+    let fault = faults.max_by_key(|fault| fault.remedy().is_some());
+    let Some(fault) = fault else { return NodeFault::unreachable("no sentinel gave an address") };
+    let hint = match fault.remedy() {
+        Some(Remedy::Access) => "; their login is ?sentinel_user=USER&sentinel_password=PASSWORD",
+        _ => "",
+    };
+    let message = format!("no sentinel answers: {fault}{hint}");
+    match fault.remedy() {
+        Some(remedy) => NodeFault::unreachable(message).with_remedy(remedy),
+        None => NodeFault::unreachable(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(ports: &[Option<u16>]) -> Option<(Option<u16>, usize)> {
+        let answer = |port: &Option<u16>| match port {
+            None => Value::Nil,
+            Some(port) => Value::Array(vec![
+                Value::Text(b"10.0.0.1".to_vec()),
+                Value::Text(port.to_string().into_bytes()),
+            ]),
+        };
+        let answers: Answers = ports.iter().map(|port| (0, Ok(answer(port)))).collect();
+        most_named(&answers).map(|(named, votes)| (named.map(|(_, port)| port), votes))
+    }
+
+    #[test]
+    fn the_address_that_most_sentinels_name_wins() {
+        assert_eq!(said(&[Some(1), Some(2), Some(2)]), Some((Some(2), 2)));
+        assert_eq!(said(&[None, None, Some(1)]), Some((Some(1), 1)), "two sentinels forgot the name");
+        assert_eq!(said(&[None]), Some((None, 1)));
+        assert_eq!(said(&[]), None);
+    }
+}

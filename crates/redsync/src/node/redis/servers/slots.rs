@@ -1,0 +1,250 @@
+//! The slots of a cluster, and which server keeps them.
+//!
+//! Source: Redis Cluster specification, "Key distribution model" and "Hash tags".
+
+use std::sync::LazyLock;
+
+use crate::node::redis::wire::Value;
+
+/// The number of slots.
+pub(crate) const SLOTS: u16 = 16_384;
+
+/// Returns the slot of a key.
+pub(crate) fn slot_of(key: &[u8]) -> u16 {
+    crc16(hashed(key)) % SLOTS
+}
+
+/// Returns the part of a key that determines its slot.
+pub(crate) fn hashed(key: &[u8]) -> &[u8] {
+    let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
+    let rest = &key[open + 1..];
+    match rest.iter().position(|byte| *byte == b'}') {
+        None | Some(0) => key,
+        Some(close) => &rest[..close],
+    }
+}
+
+/// Returns a text that `slot` keeps. Other keys that contain it in braces are in that slot too.
+pub(crate) fn tag_of(slot: u16) -> String {
+    static NUMBERS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
+        let mut numbers = vec![u32::MAX; usize::from(SLOTS)].into_boxed_slice();
+        let mut left = numbers.len();
+        for number in 0_u32.. {
+            if left == 0 {
+                break;
+            }
+            let found = &mut numbers[usize::from(slot_of(number.to_string().as_bytes()))];
+            if *found == u32::MAX {
+                *found = number;
+                left -= 1;
+            }
+        }
+        numbers
+    });
+    NUMBERS[usize::from(slot % SLOTS)].to_string()
+}
+
+/// CRC16 of the XMODEM protocol.
+fn crc16(bytes: &[u8]) -> u16 {
+    bytes.iter().fold(0, |crc, byte| {
+        (0..8).fold(crc ^ (u16::from(*byte) << 8), |crc, _| match crc & 0x8000 {
+            0 => crc << 1,
+            _ => (crc << 1) ^ 0x1021,
+        })
+    })
+}
+
+/// A server's host and port.
+pub(crate) type HostAndPort = (String, u16);
+
+/// What one server knows of its cluster.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SlotMap {
+    /// The first and the last slot of each range, and the primary that keeps them.
+    pub(crate) ranges: Vec<(u16, u16, Member)>,
+    /// All servers, also the replicas.
+    pub(crate) members: Vec<Member>,
+}
+
+/// One server of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) id: String,
+    pub(crate) address: HostAndPort,
+}
+
+impl SlotMap {
+    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own host. `None` if it has another form,
+    /// or if no server has slots.
+    pub(crate) fn read(answer: &Value, asked: &str) -> Option<Self> {
+        let Value::Array(ranges) = answer else { return None };
+        let mut map = Self::default();
+        for range in ranges {
+            let Value::Array(parts) = range else { return None };
+            let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = parts.as_slice() else {
+                return None;
+            };
+            let primary = member(primary, asked)?;
+            for member in
+                std::iter::once(primary.clone()).chain(replicas.iter().filter_map(|part| member(part, asked)))
+            {
+                if !map.members.contains(&member) {
+                    map.members.push(member);
+                }
+            }
+            map.ranges.push((u16::try_from(*first).ok()?, u16::try_from(*last).ok()?, primary));
+        }
+        (!map.ranges.is_empty()).then_some(map)
+    }
+
+    /// True if the server at `address` keeps any slots.
+    pub(crate) fn has_primary(&self, address: &HostAndPort) -> bool {
+        self.ranges.iter().any(|(_, _, primary)| primary.address == *address)
+    }
+
+    /// Returns the slot for what concerns the server `id` as a whole. All clients choose the same: the first of its slots in a
+    /// scrambled order. So a slot that moves hardly ever changes the choice. `None` if the server has no slots.
+    ///
+    /// With equal shares, the choice is among a server's last slots, because tools move the first ones first.
+    pub(crate) fn home_slot(&self, id: &str) -> Option<u16> {
+        let own = self.ranges.iter().filter(|(_, _, primary)| primary.id == id);
+        own.flat_map(|&(first, last, _)| first..=last)
+            .min_by_key(|slot| slot.wrapping_mul(SCRAMBLE.0).wrapping_add(SCRAMBLE.1) % SLOTS)
+    }
+}
+
+/// A factor and a summand. With any odd factor, each slot has a place of its own in the order.
+const SCRAMBLE: (u16, u16) = (11_747, 8_653);
+
+/// The host of a server that should announce a name and does not.
+const UNNAMED: &str = "?";
+
+/// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server is reached by the host that was
+/// `asked`.
+fn member(value: &Value, asked: &str) -> Option<Member> {
+    let Value::Array(parts) = value else { return None };
+    let [host, Value::Int(port), Value::Text(id), more @ ..] = parts.as_slice() else { return None };
+    let host = match host {
+        Value::Text(host) if host == UNNAMED.as_bytes() => more.first().and_then(|more| value_of(more, "ip")),
+        Value::Text(host) => Some(host),
+        _ => None,
+    };
+    let host = match host.filter(|host| !host.is_empty()) {
+        Some(host) => String::from_utf8(host.clone()).ok()?,
+        None => asked.to_owned(),
+    };
+    Some(Member { id: String::from_utf8(id.clone()).ok()?, address: (host, u16::try_from(*port).ok()?) })
+}
+
+/// Returns the text that belongs to `name` in a reply of names and values.
+pub(crate) fn value_of<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> {
+    let Value::Array(parts) = reply else { return None };
+    let is_named = |found: &Value| matches!(found, Value::Text(found) if found == name.as_bytes());
+    match parts.chunks_exact(2).find(|pair| is_named(&pair[0]))? {
+        [_, Value::Text(text)] => Some(text),
+        _ => None,
+    }
+}
+
+/// True if a key of this server is now on another one.
+pub(crate) fn has_moved(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if ["MOVED", "ASK"].contains(&error.code()))
+}
+
+/// Where a redirection leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Redirected {
+    To(HostAndPort),
+    /// To a server with this port. Its name is unknown.
+    Unnamed(u16),
+}
+
+/// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it. The host is missing if it is
+/// that of the server at `asked`.
+pub(crate) fn redirection(details: &str, asked: &str) -> Option<(u16, Redirected)> {
+    let (slot, address) = details.split_once(' ')?;
+    let (host, port) = address.trim_end().rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    let to = match host {
+        UNNAMED => Redirected::Unnamed(port),
+        "" => Redirected::To((asked.to_owned(), port)),
+        _ => Redirected::To((host.to_owned(), port)),
+    };
+    Some((slot.parse().ok()?, to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_those_of_the_specification() {
+        assert_eq!(crc16(b"123456789"), 0x31c3);
+        // As `CLUSTER KEYSLOT` says.
+        assert_eq!(
+            (slot_of(b"foo"), slot_of(b"{foo}bar"), slot_of(b"a{}b")),
+            (12_182, 12_182, slot_of(b"a{}b"))
+        );
+        assert_ne!(slot_of(b"a{}b"), slot_of(b""));
+    }
+
+    #[test]
+    fn each_slot_has_a_tag() {
+        for slot in 0..SLOTS {
+            assert_eq!(slot_of(format!("{{{}}}:x", tag_of(slot)).as_bytes()), slot);
+        }
+    }
+
+    fn map(ranges: &[(u16, u16, &str)]) -> SlotMap {
+        let primary = |id: &str| Member { id: id.into(), address: ("h".into(), 1) };
+        let ranges = ranges.iter().map(|&(first, last, id)| (first, last, primary(id)));
+        SlotMap { ranges: ranges.collect(), members: Vec::new() }
+    }
+
+    #[test]
+    fn a_server_s_home_slot_is_its_own_and_stays_when_others_move() {
+        let homes = |a: &[(u16, u16)], b: &[(u16, u16)]| {
+            let all = a.iter().map(|range| (range, "a")).chain(b.iter().map(|range| (range, "b")));
+            let map = map(&all.map(|(&(first, last), id)| (first, last, id)).collect::<Vec<_>>());
+            (map.home_slot("a").unwrap(), map.home_slot("b").unwrap())
+        };
+        let before = homes(&[(0, 8_000)], &[(8_001, 16_383)]);
+        assert!(before.0 <= 8_000 && before.1 > 8_000, "{before:?}");
+        for primaries in 2..10_u16 {
+            let share = SLOTS / primaries;
+            let home = map(&[(share, 2 * share - 1, "a")]).home_slot("a").unwrap();
+            assert!(home > 2 * share - share / 4, "{primaries} primaries: {home}");
+        }
+        let changes = (1..8_000).filter(|&slot| {
+            homes(&[(0, slot - 1), (slot + 1, 8_000)], &[(slot, slot), (8_001, 16_383)]) != before
+        });
+        assert!(changes.count() < 3);
+        assert_eq!(map(&[(0, 16_383, "a")]).home_slot("b"), None);
+    }
+
+    #[test]
+    fn a_redirection_names_a_slot_and_a_server() {
+        let to = |host: &str| Some((3999, Redirected::To((host.into(), 6381))));
+        assert_eq!(redirection("3999 10.0.0.1:6381", "h"), to("10.0.0.1"));
+        assert_eq!(redirection("3999 ::1:6381", "h"), to("::1"));
+        assert_eq!(redirection("3999 :6381", "h"), to("h"));
+        assert_eq!(redirection("3999 ?:6381", "h"), Some((3999, Redirected::Unnamed(6381))));
+        assert_eq!(redirection("nonsense", "h"), None);
+    }
+
+    #[test]
+    fn a_server_without_a_name_has_an_address() {
+        let text = |text: &str| Value::Text(text.into());
+        let host = |host, more| {
+            let server = Value::Array(vec![host, Value::Int(6381), text("id"), more]);
+            member(&server, "asked").unwrap().address.0
+        };
+        let flat = || Value::Array(vec![text("ip"), text("10.0.0.1")]);
+        assert_eq!(host(text("?"), flat()), "10.0.0.1");
+        assert_eq!(host(text("name"), flat()), "name");
+        // The server does not know its own address, or cannot know how clients reach it.
+        assert_eq!(host(text("?"), Value::Array(vec![text("ip"), text("")])), "asked");
+        assert_eq!(host(text(""), Value::Array(vec![])), "asked");
+        assert_eq!(host(Value::Nil, flat()), "asked");
+    }
+}

@@ -1,0 +1,303 @@
+//! A job that runs once in each period, over all machines.
+//!
+//! The job runs under the exclusive lock of its name. `marks` asks the nodes when it last ran, and records each run.
+
+mod marks;
+
+use std::time::Duration;
+
+pub use self::marks::LastRun;
+use self::marks::{Answer, Marks};
+use crate::error::{Error, Lost};
+use crate::lock::guard::Guard;
+use crate::lock::mutex::Mutex;
+use crate::options::LockOptions;
+use crate::protocol::{Instant, InvalidOption};
+use crate::redsync::Redsync;
+
+/// A job that runs once in each period, over all machines: what [`Redsync::once`](crate::Redsync::once) returns.
+///
+/// All machines call [`begin`](Once::begin) at about the same time, for example from cron. One of them gets a [`Turn`] and works. The
+/// others wait until it is done, and then get `None`. If it crashes or fails, the next one gets the turn.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// use std::time::Duration;
+///
+/// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// let report = redsync.once("report", Duration::from_secs(15 * 60));
+/// if let Some(turn) = report.begin().await? {
+///     turn.run(async { /* … make the report … */ }).await?;
+///     turn.finish().await?; // from here on, the job is done in this period
+/// }
+/// assert!(report.is_done().await?);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// **When it is due.** A period after its last run began. Also after two thirds of a period, if nobody has called it for 2/7 of a
+/// period. So a daily job runs every day, even when clocks change, and after random delays of up to eight hours. No clock has to be right.
+/// All callers must use the same length.
+///
+/// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job must allow that. With
+/// [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may not be done at all.
+///
+/// **Do not** use it to start a job: it only keeps callers from repeating one. After nodes have lost their data, they cannot say whether the
+/// job has run. [`run_if_unknown`](Once::run_if_unknown) says what happens then. In a file on one machine, records end when the machine
+/// restarts.
+#[derive(Clone, Debug)]
+#[must_use = "a job does nothing until it begins"]
+pub struct Once {
+    mutex: Mutex,
+    period: Duration,
+    at_most_once: bool,
+    runs_if_unknown: Option<bool>,
+}
+
+impl Redsync {
+    /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000 days.
+    ///
+    /// The job runs under the lock of the same name. A wrong name or period is an error when the job first begins.
+    pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
+        Once { mutex: self.mutex(name), period, at_most_once: false, runs_if_unknown: None }
+    }
+}
+
+impl Once {
+    /// The same job with `options` for its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
+    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.mutex = self.mutex.with(LockOptions { hold_at_least: None, ..options });
+        self
+    }
+
+    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all. Default: it is recorded after
+    /// the work, and runs at least once.
+    pub fn at_most_once(self) -> Self {
+        Self { at_most_once: true, ..self }
+    }
+
+    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it. Default: an
+    /// error, for up to two thirds of a period.
+    ///
+    /// The error ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
+    /// [`at_most_once`](Once::at_most_once), it does not end earlier.
+    ///
+    /// A node that restarted and still has the mark of an earlier run has kept its data. That is not enough for
+    /// [`at_most_once`](Once::at_most_once), because the last moments may be missing.
+    pub fn run_if_unknown(self, runs: bool) -> Self {
+        Self { runs_if_unknown: Some(runs), ..self }
+    }
+
+    /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller came.
+    ///
+    /// # Errors
+    ///
+    /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the wait ended.
+    /// * [`Error::NoQuorum`] if too few nodes can say whether the job has run: they failed, or lost their data.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
+    pub async fn begin(&self) -> Result<Option<Turn>, Error> {
+        let came = self.mutex.core.clock.now();
+        // A caller that comes after the work need not wait for the lock. If the nodes do not tell yet, they may do so below.
+        let came_in = match self.scheduled().await {
+            Ok(None) => return Ok(None),
+            came_in => came_in.ok().flatten(),
+        };
+        self.turn(self.mutex.lock().await?, came_in, came).await
+    }
+
+    /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released if the job has run.
+    ///
+    /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`. If it returns `None`, the job
+    /// has run, and the caller needs no lock. After an error, `came_in` is `None`. A caller that waited for the lock gets no turn if the
+    /// job was not due when it began to wait.
+    ///
+    /// # Errors
+    ///
+    /// As [`begin`](Once::begin), and [`Error::InvalidOption`] if `guard` is of another lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`begin`](Once::begin).
+    pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
+        let came = guard.asked();
+        self.turn(guard, came_in, came).await
+    }
+
+    async fn turn(
+        &self,
+        guard: Guard,
+        came_in: Option<Duration>,
+        came: Instant,
+    ) -> Result<Option<Turn>, Error> {
+        let marks = self.marks()?;
+        if *guard.name() != marks.job {
+            let reason = format!("it is of lock {:?}, not {:?}", guard.name(), marks.job);
+            return Err(InvalidOption::new("guard", reason).into());
+        }
+        let Answer::Due(present) = marks.ask(Some(came)).await? else {
+            // The next waiter looks for itself. If this fails, the lock expires.
+            let _ = guard.unlock().await;
+            return Ok(None);
+        };
+        let began = self.mutex.core.clock.now();
+        if self.at_most_once {
+            marks.write(began).await?;
+        }
+        // SAFETY RULE (protocol §12): the job starts while its caller holds the lock. Else another may have done it meanwhile.
+        guard.lost().check()?;
+        let is_marked_until = self.at_most_once.then(|| began + self.period);
+        let scheduled = came_in.unwrap_or(present);
+        Ok(Some(Turn { guard, record: Record { marks, began, scheduled, is_marked_until } }))
+    }
+
+    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.
+    ///
+    /// This is a call of the job. To look without calling it, use [`is_done`](Once::is_done).
+    ///
+    /// # Errors
+    ///
+    /// As [`is_done`](Once::is_done).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn scheduled(&self) -> Result<Option<Duration>, Error> {
+        let marks = self.marks()?;
+        let answer = marks.ask(None).await?;
+        // If this fails, the job may be due early.
+        let _ = marks.count_call(&answer).await;
+        Ok(if let Answer::Due(time) = answer { Some(time) } else { None })
+    }
+
+    /// True if the job has run, and is not due again. It takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`] as [`begin`](Once::begin), and [`Error::InvalidOption`].
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn is_done(&self) -> Result<bool, Error> {
+        Ok(matches!(self.marks()?.ask(None).await?, Answer::Done(_)))
+    }
+
+    /// Returns the run because of which the job is not due now, if there is one. It takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As [`is_done`](Once::is_done).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn last_run(&self) -> Result<Option<LastRun>, Error> {
+        match self.marks()?.ask(None).await? {
+            Answer::Due(_) => Ok(None),
+            Answer::Done(last) => Ok(last),
+        }
+    }
+
+    fn marks(&self) -> Result<Marks, Error> {
+        Marks::of(&self.mutex, self.period, self.at_most_once, self.runs_if_unknown)
+    }
+}
+
+/// The right to do a job in one period: what [`Once::begin`] returns.
+///
+/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the next caller gets the
+/// turn.
+#[derive(Debug)]
+#[must_use = "a turn that is dropped leaves the job to the next caller"]
+pub struct Turn {
+    guard: Guard,
+    record: Record,
+}
+
+impl Turn {
+    /// The lock that the job runs under.
+    pub const fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
+    /// The time that the caller came for, as the time since 1970 in UTC: a multiple of the period's length, from an eleventh of it ahead.
+    ///
+    /// It is the same for all callers that come together. Two runs may have the same time, as on the day when clocks go forward. The
+    /// [fence](crate::Mutex::fenced) of the lock tells them apart.
+    pub fn scheduled(&self) -> Duration {
+        self.record.scheduled
+    }
+
+    /// Runs `work` while the lock is held; see [`Guard::run`].
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the lock is lost before `work` completes. Another caller may then do the job.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
+        self.guard.run(work).await
+    }
+
+    /// Records that the job is done in this period, and releases the lock.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The next caller may do it again.
+    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller may have done it too.
+    ///
+    /// # Cancel safety
+    ///
+    /// If dropped midway, the job may be recorded or not. The lock is released.
+    pub async fn finish(self) -> Result<(), Error> {
+        self.record.write().await?;
+        self.guard.unlock().await
+    }
+
+    /// Ends the turn without recording anything, and returns the lock.
+    pub fn into_guard(self) -> Guard {
+        self.guard
+    }
+
+    /// Takes the turn apart: its lock, and a future that records the job as done. So the lock can move into
+    /// [`Guards`](crate::Guards), for example.
+    ///
+    /// Await the future after the work and before you release the lock. It has the errors and the cancel safety of
+    /// [`finish`](Turn::finish). If you drop it, nothing is recorded.
+    pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
+        let Self { guard, record } = self;
+        (guard, async move { record.write().await })
+    }
+
+    #[cfg(feature = "blocking")]
+    pub(crate) fn into_parts(self) -> (Guard, Record) {
+        (self.guard, self.record)
+    }
+}
+
+/// What is left to record of a job.
+#[derive(Debug)]
+pub(crate) struct Record {
+    marks: Marks,
+    began: Instant,
+    pub(crate) scheduled: Duration,
+    /// Until when the mark counts that was written before the work, if one was.
+    is_marked_until: Option<Instant>,
+}
+
+impl Record {
+    /// Records the job after the work.
+    pub(crate) async fn write(&self) -> Result<(), Error> {
+        match self.is_marked_until {
+            Some(end) if self.marks.core.clock.now() < end => Ok(()),
+            _ => self.marks.write(self.began).await,
+        }
+    }
+}
