@@ -48,7 +48,10 @@ struct Peer {
 
 impl Peer {
     fn of(directory: &TempDir) -> Self {
-        let node = SqliteNode::new(directory.path().join("locks.db"));
+        Self::on(SqliteNode::new(directory.path().join("locks.db")))
+    }
+
+    fn on(node: SqliteNode) -> Self {
         let (client, pushes) = (ClientId::random(), Arc::new(Pushes::default()));
         let listener: Weak<dyn Listener> = Arc::<Pushes>::downgrade(&pushes);
         node.listen(&client, listener);
@@ -83,6 +86,11 @@ fn token(number: u64) -> Token {
 fn place(number: u64, ticket: u64, round: u32) -> Place {
     let claim = Claim::new(name(), token(number), Expiry::new(Duration::from_secs(60)).unwrap());
     Place::new(claim, Ticket::from_micros(ticket), Round::new(round))
+}
+
+fn reader(number: u64, seconds: u64) -> Claim {
+    let token = Token::from_text(format!("{number:040x}.0ms6emw7ys@reader")).unwrap();
+    Claim::new(name(), token, Expiry::new(Duration::from_secs(seconds)).unwrap())
 }
 
 /// Returns the place with a request for a fence.
@@ -125,13 +133,43 @@ async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order()
 }
 
 #[tokio::test]
+async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
+    let (directory, clock) = (directory(), DrivenClock::new());
+    let peer = || Peer::on(SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone()));
+    let (ours, theirs) = (peer(), peer());
+    let [leaving, staying] =
+        [2, 3].map(|number| Place::new(reader(number, 60), Ticket::from_micros(number), Round::new(7)));
+    ours.enter(&[place(1, 1, 1), leaving.clone()]).await;
+    theirs.enter(std::slice::from_ref(&staying)).await;
+    // After this request, their node does not read the file until a millisecond has passed.
+    theirs.look().await;
+
+    for token in [token(1), leaving.claim.token] {
+        clock.advance(Duration::from_micros(1));
+        ours.node.release(&name(), &token, Succession::HandOver).await.unwrap();
+    }
+    clock.advance(Duration::from_secs(1));
+
+    let expected = [(staying.claim.token, staying.round)];
+    wait_until("the other reader is notified", DEADLINE, || theirs.pushes.grants() == expected);
+}
+
+#[tokio::test]
+async fn a_lease_with_an_invalid_token_keeps_readers_out() {
+    let directory = directory();
+    let peer = Peer::of(&directory);
+    peer.enter(&[place(1, 10, 1)]).await;
+    file(&directory).execute("UPDATE redsync_leases SET token = ''", []).unwrap();
+
+    let entered = peer.enter(&[Place::new(reader(2, 60), Ticket::from_micros(20), Round::new(1))]).await;
+
+    assert_eq!(entered.places, [Placed::Queued(1)]);
+}
+
+#[tokio::test]
 async fn crashed_readers_leave_the_file_while_others_read() {
     let (directory, clock) = (directory(), DrivenClock::new());
     let node = SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone());
-    let reader = |number: u64, expiry| {
-        let token = Token::from_text(format!("{number:040x}.0ms6emw7ys@reader")).unwrap();
-        Claim::new(name(), token, Expiry::new(Duration::from_secs(expiry)).unwrap())
-    };
     for claim in [reader(1, 60), reader(2, 1), reader(3, 1)] {
         node.acquire(&claim).await.unwrap();
     }
