@@ -251,6 +251,17 @@ async fn waiters_without_a_listener_leave_the_queue() {
 }
 
 #[tokio::test]
+async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
+    let directory = directory();
+    let Peer { node, client, pushes } = Peer::of(&directory);
+    drop(pushes);
+
+    let entered = node.enter(&client, &[place(1, 10, 1)]).await.unwrap();
+
+    assert_eq!(entered.places, [Placed::Granted(None)]);
+}
+
+#[tokio::test]
 async fn the_waiters_of_a_dropped_node_leave_the_queue() {
     let directory = directory();
     let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));

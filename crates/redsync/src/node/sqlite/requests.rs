@@ -1,0 +1,133 @@
+//! The requests to the file. Each one that writes is one step of the node's rules, in one transaction.
+
+use std::sync::Arc;
+
+use super::columns::{fence, now_nanos};
+use super::lock::{FileStep, load, load_lease};
+use super::queue::{length, shown};
+use super::store::Store;
+use crate::node::place::{acquired, no_places};
+use crate::node::{
+    Acquired, Claim, ClientId, Entered, Extended, Grant, IfFree, Look, NodeFault, Place, Released, Succession,
+};
+use crate::protocol::{LockName, Round, Token};
+
+impl Store {
+    pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
+        let (name, claim, clock) = (&claim.name, claim.unnamed(), Arc::clone(&self.clock));
+        // Reading blocks no other process. So clients that poll do not delay the holder's release.
+        let (lock, now) = self.read(|connection| load_lease(connection, name.as_str(), || clock.now()))?;
+        if let Some(holder) = lock.holder(now)
+            && !lock.is_held_by(&claim.token)
+            && !lock.is_free_for(&claim.token)
+        {
+            return Ok(Acquired::Taken(holder));
+        }
+        self.make_room()?;
+        acquired(self.step(name, |step| step.acquire(&claim))?)
+    }
+
+    pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+        self.step(&claim.name, |step| Ok(step.extend(&claim.unnamed(), if_free)))
+    }
+
+    pub(super) fn enter(&mut self, client: &ClientId, places: &[Place]) -> Result<Entered, NodeFault> {
+        let name = &places.first().ok_or_else(no_places)?.claim.name;
+        let places: Vec<_> = places.iter().map(Place::unnamed).collect();
+        self.make_room()?;
+        self.step(name, |step| Ok(Entered::after(step.enter(&client.to_string(), &places)?, step)))
+    }
+
+    pub(super) fn yield_lease(&mut self, client: &ClientId, place: &Place) -> Result<Entered, NodeFault> {
+        let (name, place) = (&place.claim.name, place.unnamed());
+        self.make_room()?;
+        self.step(name, |step| Ok(Entered::after(step.yield_lease(&client.to_string(), &place)?, step)))
+    }
+
+    pub(super) fn release(
+        &mut self,
+        name: &LockName,
+        token: &Token,
+        succession: Succession,
+    ) -> Result<Released, NodeFault> {
+        self.step(name, |step| step.release(&token.clone().into(), succession))
+    }
+
+    /// Releases each of `places` in one transaction.
+    pub(super) fn leave(&mut self, places: &[(LockName, Token)]) -> Result<(), NodeFault> {
+        if places.is_empty() {
+            return Ok(());
+        }
+        self.change(|change| {
+            for (name, token) in places {
+                change.step(name, |step| step.release(&token.clone().into(), Succession::HandOver))?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn inspect(&mut self, name: &LockName) -> Result<Look, NodeFault> {
+        let clock = Arc::clone(&self.clock);
+        self.read(|connection| {
+            // The transaction gives all queries the same view of the file. It has nothing to commit.
+            let view = connection.unchecked_transaction()?;
+            let (lock, now) = load(&view, name.as_str(), || clock.now(), clock.wall_micros())?;
+            let (queue, waiting) = (shown(&view, name.as_str())?, length(&view, name.as_str())?);
+            Ok(Look::of(&lock, queue, waiting, now).at(clock.wall_micros()))
+        })
+    }
+
+    /// Returns the valid leases that were handed over after `since`, and the time of the last one.
+    pub(super) fn handed_over(&mut self, since: i64) -> Result<(Vec<Grant>, i64), NodeFault> {
+        let clock = Arc::clone(&self.clock);
+        self.read(|connection| {
+            let mut statement = connection.prepare_cached(
+                "SELECT name, token, granted, round, fence FROM redsync_leases
+                 WHERE round IS NOT NULL AND granted > ?1 AND granted <= ?2 AND ends > ?2
+                 UNION ALL SELECT name, token, granted, round, fence FROM redsync_readers
+                 WHERE round IS NOT NULL AND granted > ?1 AND granted <= ?2 AND ends > ?2
+                 ORDER BY granted",
+            )?;
+            let mut rows = statement.query((since, now_nanos(&*clock)))?;
+            let (mut grants, mut last) = (Vec::new(), since);
+            while let Some(row) = rows.next()? {
+                last = row.get(2)?;
+                if let Some((name, token)) = name_and_token(row)? {
+                    let fence = row.get::<_, Option<i64>>(4)?.and_then(fence);
+                    grants.push(Grant::new(name, token, Round::new(row.get(3)?)).fenced(fence));
+                }
+            }
+            Ok((grants, last))
+        })
+    }
+
+    /// Returns the waiters that were notified of a free name after `since`, and the time of the last one.
+    pub(super) fn freed(&mut self, since: i64) -> Result<(Vec<(LockName, Token)>, i64), NodeFault> {
+        self.read(|connection| {
+            let mut statement = connection.prepare_cached(
+                "SELECT name, token, freed FROM redsync_line WHERE freed IS NOT NULL AND freed > ?1 ORDER BY freed",
+            )?;
+            let mut rows = statement.query([since])?;
+            let (mut freed, mut last) = (Vec::new(), since);
+            while let Some(row) = rows.next()? {
+                last = row.get(2)?;
+                freed.extend(name_and_token(row)?);
+            }
+            Ok((freed, last))
+        })
+    }
+
+    fn step<T>(
+        &mut self,
+        name: &LockName,
+        request: impl Fn(&mut FileStep<'_, '_>) -> rusqlite::Result<T>,
+    ) -> Result<T, NodeFault> {
+        self.change(|change| change.step(name, &request))
+    }
+}
+
+/// Reads the name and the token at the beginning of a row. `None` if this library did not write them.
+fn name_and_token(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(LockName, Token)>> {
+    let (name, token): (String, String) = (row.get(0)?, row.get(1)?);
+    Ok(LockName::new(name).ok().zip(Token::from_text(token).ok()))
+}
