@@ -400,7 +400,11 @@ async fn hand_over_with_counters(
     command: &[&str],
 ) -> Result<Guard<Fence>, Error> {
     let redsync = connect(servers).await;
-    let holder = redsync.mutex("name").lock().await.unwrap();
+    // A node that the holder misses would grant the waiter a lease, and no place.
+    wait_until("the last holder has left every node", DEADLINE, || {
+        servers.iter().all(|server| server.get("name").is_none())
+    });
+    let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     let next = redsync.mutex("name").fenced();
     let waiting = tokio::spawn(async move { next.lock().await });
     wait_until("the waiter is in the queue of every node", DEADLINE, || {
