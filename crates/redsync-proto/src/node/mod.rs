@@ -11,7 +11,7 @@ use core::time::Duration;
 
 pub use self::lock::{Counter, Lease, Lock};
 pub use self::step::Step;
-use crate::{Expiry, Fence, Holder, Proposal, QueuedWaiter, Round, Ticket, TimeLeft, Token};
+use crate::{Expiry, Fence, Holder, Instant, Proposal, Round, Ticket, TimeLeft, Token};
 
 /// Stores the waiters for one name, in the order of ticket, then token. [`NodeQueue`](crate::NodeQueue) does so in memory.
 pub trait Queue<T> {
@@ -41,6 +41,23 @@ pub trait Queue<T> {
 
 /// A waiter with its token.
 pub type Entry<T, C> = (T, QueuedWaiter<C>);
+
+/// What a node knows of a waiter.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct QueuedWaiter<C> {
+    /// The waiter's place in the order.
+    pub ticket: Ticket,
+    /// The request that last set or renewed the place.
+    pub round: Round,
+    /// How long its lease lasts, from when the node grants it.
+    pub expiry: Expiry,
+    /// The fence that it asks for, if any.
+    pub fence: Option<Proposal>,
+    /// When the place expires, unless the waiter renews it.
+    pub deadline: Instant,
+    /// How the node pushes a grant to it.
+    pub contact: C,
+}
 
 /// A token in the form in which a node keeps it.
 pub trait NodeToken: Clone + Ord {
