@@ -177,6 +177,15 @@ pub struct Mutex<F = ()> {
 option_methods!([F] Mutex<F>, mutex.options);
 
 impl Mutex {
+    /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
+        self.lock()?.run_and_release(work)
+    }
+
     /// The same lock, with a [`Fence`] for each holder; see [`redsync::Mutex::fenced`](crate::Mutex::fenced).
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex { mutex: self.mutex.fenced(), thread: self.thread }
@@ -200,6 +209,19 @@ impl Mutex {
     pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
         let (mutex, holder) = (self.mutex.clone(), holder.clone());
         self.thread.wait_for(async move { mutex.force_unlock(&holder).await })
+    }
+}
+
+impl Mutex<Fence> {
+    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<T, Error> {
+        let guard = self.lock()?;
+        let fence = guard.fence();
+        guard.run_and_release(|lost| work(fence, lost))
     }
 }
 
@@ -398,6 +420,12 @@ impl<F> Guard<F> {
         lost.check().map(|()| output)
     }
 
+    fn run_and_release<T>(self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
+        let output = self.run(work)?;
+        _ = self.unlock().inspect_err(crate::events::done_unreleased);
+        Ok(output)
+    }
+
     /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).
     pub fn lease(&self) -> Lease {
         self.guard.lease()
@@ -445,6 +473,7 @@ impl<F> fmt::Debug for Guard<F> {
 }
 
 /// The thread that runs the connections and the background work.
+#[derive(Debug)]
 struct RuntimeThread {
     handle: Handle,
     stop: Option<oneshot::Sender<()>>,

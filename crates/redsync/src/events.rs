@@ -49,6 +49,11 @@ pub(crate) fn waits_for_restarted(lock: &LockName, wait: Duration, error: &Error
     tracing::info!(%lock, wait_ms = millis(wait), %error, "waiting for restarted nodes");
 }
 
+/// A task waits without a limit for a lock that it has acquired itself.
+pub(crate) fn waits_for_itself(lock: &LockName) {
+    tracing::warn!(%lock, "lock is held by its own waiter");
+}
+
 /// A node granted, but its vote does not count: it may have forgotten another lease.
 pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Duration>) {
     tracing::debug!(%lock, %node, wait_ms = wait.map(millis), "vote withheld");
@@ -121,6 +126,11 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
         Ok(_) => tracing::debug!(%lock, outcome = "released", "lock released"),
         Err(error) => tracing::debug!(%lock, outcome = outcome(error), %error, "lock not released"),
     }
+}
+
+/// The caller gets its work's result, and does not see this error of the release.
+pub(crate) fn done_unreleased(error: &Error) {
+    tracing::warn!(lock = error.name().map(LockName::as_str), %error, "work is done, but its release failed");
 }
 
 /// No runtime is left to release a lock.
@@ -255,10 +265,19 @@ mod metric {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use metrics::Unit;
-
     use super::{ACQUISITIONS, FAILURES, RENEWALS, RequestKind};
     use crate::node::Node;
+
+    /// Does the same with both versions of the facade. A program's recorder hears only one of them.
+    macro_rules! both {
+        ($call:expr) => {
+            $call;
+            {
+                use metrics_0_24 as metrics;
+                $call;
+            }
+        };
+    }
 
     const ACQUISITIONS_TOTAL: &str = "redsync_acquisitions_total";
     const WAIT_SECONDS: &str = "redsync_wait_seconds";
@@ -280,7 +299,7 @@ mod metric {
             (NODE_ERRORS_TOTAL, "Requests that a node refused or did not answer."),
         ];
         for (name, description) in counts {
-            metrics::describe_counter!(name, Unit::Count, description);
+            both!(metrics::describe_counter!(name, metrics::Unit::Count, description));
         }
         let times = [
             (WAIT_SECONDS, "Duration of calls that acquire a lock, by outcome."),
@@ -288,52 +307,54 @@ mod metric {
             (NODE_SECONDS, "Time until a node answered a request or its deadline passed."),
         ];
         for (name, description) in times {
-            metrics::describe_histogram!(name, Unit::Seconds, description);
+            both!(metrics::describe_histogram!(name, metrics::Unit::Seconds, description));
         }
         for outcome in ACQUISITIONS {
-            metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(0);
+            both!(metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(0));
         }
         for outcome in RENEWALS {
-            metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(0);
+            both!(metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(0));
         }
-        metrics::counter!(LOSSES_TOTAL).increment(0);
-        metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(0);
+        both!(metrics::counter!(LOSSES_TOTAL).increment(0));
+        both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(0));
         for node in nodes {
             let node = node.to_string();
-            metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.clone()).increment(0);
+            both!(metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.clone()).increment(0));
             for operation in RequestKind::ALL.map(RequestKind::name) {
                 for error in FAILURES {
                     let labels =
                         [("node", node.clone()), ("operation", operation.into()), ("error", error.into())];
-                    metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(0);
+                    both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(0));
                 }
             }
         }
     }
 
     pub(super) fn acquisition(outcome: &'static str, waited: impl FnOnce() -> Duration) {
-        metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(1);
-        metrics::histogram!(WAIT_SECONDS, "outcome" => outcome).record(waited());
+        both!(metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(1));
+        let waited = waited();
+        both!(metrics::histogram!(WAIT_SECONDS, "outcome" => outcome).record(waited));
     }
 
     pub(super) fn renewal(outcome: &'static str) {
-        metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(1);
+        both!(metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(1));
     }
 
     pub(super) fn fences_differ() {
-        metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(1);
+        both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(1));
     }
 
     pub(super) fn loss() {
-        metrics::counter!(LOSSES_TOTAL).increment(1);
+        both!(metrics::counter!(LOSSES_TOTAL).increment(1));
     }
 
     pub(super) fn held(held: impl FnOnce() -> Duration) {
-        metrics::histogram!(HOLD_SECONDS).record(held());
+        let held = held();
+        both!(metrics::histogram!(HOLD_SECONDS).record(held));
     }
 
     pub(super) fn withheld(node: &dyn fmt::Display) {
-        metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.to_string()).increment(1);
+        both!(metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.to_string()).increment(1));
     }
 
     pub(super) fn answered(
@@ -345,9 +366,11 @@ mod metric {
         let node = node.to_string();
         if let Some(failure) = failure {
             let labels = [("node", node.clone()), ("operation", operation.into()), ("error", failure.into())];
-            metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1);
+            both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1));
         }
-        metrics::histogram!(NODE_SECONDS, "node" => node, "operation" => operation).record(took);
+        both!(
+            metrics::histogram!(NODE_SECONDS, "node" => node.clone(), "operation" => operation).record(took)
+        );
     }
 }
 

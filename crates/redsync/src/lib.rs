@@ -8,9 +8,8 @@
 //! // Or: ["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"]
 //! let redsync = Redsync::connect(["memory:"]).await?;
 //!
-//! let guard = redsync.mutex("orders:42").lock().await?;      // waits until it is free
-//! guard.run(async { /* the critical section */ }).await?;    // stops this if the lock is lost
-//! guard.unlock().await?;
+//! // Waits until the lock is free, stops the work if the lock is lost, and releases it.
+//! let receipt = redsync.mutex("orders:42").run(async { /* the critical section */ }).await?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -20,6 +19,7 @@
 //!
 //! | to | use |
 //! | --- | --- |
+//! | lock, work and release | [`Mutex::run`] |
 //! | lock, and wait if it is taken | [`Mutex::lock`] |
 //! | limit the wait | `redsync.mutex("x").wait(Duration::from_secs(30))`; see [`Wait`] |
 //! | lock only if it is free | [`Mutex::try_lock`] |
@@ -30,10 +30,8 @@
 //! | run a job once in each period, over all machines | [`Redsync::once`] |
 //! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
 //! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
-//! | ask the holder to release a lock, and hear of it | [`Mutex::request_release`], [`Guard::release_requested`] |
 //! | reject late writes of paused holders | [`Mutex::fenced`], [`FenceCheck`] |
 //! | elect a leader, and learn who leads | [`Redsync::election`] |
-//! | give late requests of a lost holder time to arrive | [`Mutex::lock_delay`] |
 //! | hand a held lock to another process | [`Guard::into_lease`], [`Mutex::adopt`] |
 //! | see who holds a lock, or which are held | [`Redsync::inspect`], [`Redsync::list`] |
 //! | take a lock from a holder that hangs | [`Mutex::force_unlock`] |
@@ -72,13 +70,15 @@
 //! | --- | --- | --- |
 //! | `redis` | the module `redis`, and `redis://` and `valkey://` URLs | yes |
 //! | `tls` | `rediss://` and `valkeys://` URLs, with rustls | |
+//! | `redis-rs` | `redis::RedisRs`: locks on a connection of the redis crate | |
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: the same interface without async | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
-//! | `metrics` | metrics through the `metrics` facade; `docs/operating.md` lists their names | |
+//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/operating.md` lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
+#![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod ask;
@@ -113,6 +113,7 @@ use redsync_proto as protocol;
 pub use self::error::{Error, ErrorKind, Lost, NodeError, Operation};
 pub use self::lock::election::{Election, Leadership};
 pub use self::lock::fence_check::{FenceCheck, StaleFence};
+pub use self::lock::fenced::MaybeFence;
 pub use self::lock::guard::Guard;
 pub use self::lock::lease::{InvalidLease, Lease};
 pub use self::lock::lost::LostSignal;

@@ -42,6 +42,9 @@ impl Redsync {
     /// How long a shutdown may take.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+    /// How long a shutdown waits for guards. The runtime drops those of an aborted task a moment after `abort`.
+    const ABORT_GRACE: Duration = Duration::from_millis(250);
+
     /// How much longer the other nodes may take to identify themselves once a majority has: this many times as long as the
     /// majority took, within these bounds. A node that does not hang is usually about as near as the others.
     const IDENTIFY_GRACE_FACTOR: u32 = 2;
@@ -298,7 +301,9 @@ impl Redsync {
     }
 
     /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes when all dropped guards
-    /// and cancelled attempts are released, or after 5 s. Returns true if all is done.
+    /// and cancelled attempts are released, or after 5 s. Returns true if all is done, and no guard is alive.
+    ///
+    /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for their guards.
     ///
     /// Guards that still exist stay exclusive until their [`valid_until`](Guard::valid_until). They can be extended and
     /// unlocked. A program need not call this: the background ends by itself after the last `Redsync`, `Mutex` and `Guard` are
@@ -308,8 +313,14 @@ impl Redsync {
     ///
     /// May be dropped at any point. The shutdown goes on.
     pub async fn shutdown(&self) -> bool {
-        let guards = self.core.keeper.shut();
+        self.core.keeper.shut();
         self.waiters.wake_all();
+        // By the machine's clock, because a test's own may stand still.
+        let patience = SystemClock.now() + Self::ABORT_GRACE;
+        while self.core.keeper.guards() > 0 && SystemClock.now() < patience {
+            SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(1)).await;
+        }
+        let guards = self.core.keeper.guards();
         if guards > 0 {
             tracing::warn!(guards, "redsync is shut down while guards are alive; they are renewed no more");
         }
@@ -318,7 +329,7 @@ impl Redsync {
             self.core.keeper.drain().await;
             self.core.tasks.drain().await;
         };
-        until(&*self.core.clock, Some(end), done).await.is_some()
+        until(&*self.core.clock, Some(end), done).await.is_some() && guards == 0
     }
 
     /// Moves all background work to `runtime`.
@@ -492,8 +503,19 @@ impl Builder {
         let (client, tickets) = (ClientId::random(), Tickets::new(quorum.nodes()));
         events::describe(&nodes);
         let is_described = AtomicBool::new(false);
-        let core =
-            Core { nodes, identities, quorum, clock, tasks, keeper, client, tickets, defaults, is_described };
+        let core = Core {
+            nodes,
+            identities,
+            quorum,
+            clock,
+            tasks,
+            leaving: Arc::default(),
+            keeper,
+            client,
+            tickets,
+            defaults,
+            is_described,
+        };
         let core = Arc::new(core);
         Ok(Redsync { waiters: Waiters::new(Arc::clone(&core)), core, process })
     }

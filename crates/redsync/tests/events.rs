@@ -162,6 +162,19 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
 }
 
 #[test]
+fn a_task_that_waits_for_its_own_lock_is_reported() {
+    let redsync = over(["memory:".to_owned()]);
+
+    let log = log_of(|| async {
+        let _held = redsync.mutex("orders").lock().await.unwrap();
+        let mutex = redsync.mutex("orders").expiry(Duration::from_secs(1));
+        assert!(tokio::time::timeout(Duration::from_secs(3), mutex.lock()).await.is_err());
+    });
+
+    assert_eq!(log.only("lock is held by its own waiter").fields["lock"], "orders");
+}
+
+#[test]
 fn the_event_of_a_taken_lock_names_the_holder() {
     let (server, redsync) = one_server();
     server.set("orders", "5f1c@web-2:311", Some(60_000));
@@ -470,7 +483,8 @@ fn differing_fence_counters_are_logged_and_counted() {
 fn metrics_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> BTreeMap<String, f64> {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
-    metrics::with_local_recorder(&recorder, || {
+    // The recipes test version 0.25.
+    metrics_0_24::with_local_recorder(&recorder, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(story());
     });
@@ -502,11 +516,12 @@ fn building_redsync_describes_all_metrics_and_sets_counters_to_0() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
 
-    metrics::with_local_recorder(&recorder, || Redsync::builder().urls([server.url()]).build().unwrap());
+    // The recipes test version 0.25.
+    metrics_0_24::with_local_recorder(&recorder, || Redsync::builder().urls([server.url()]).build().unwrap());
 
     let recorded = snapshotter.snapshot().into_vec();
     for (key, unit, description, value) in &recorded {
-        assert_eq!(unit, &Some(metrics::Unit::Count), "{key:?}");
+        assert_eq!(unit, &Some(metrics_0_24::Unit::Count), "{key:?}");
         assert!(description.as_ref().is_some_and(|text| text.ends_with('.')), "{key:?}");
         assert_eq!(value, &DebugValue::Counter(0), "{key:?}");
     }
@@ -534,7 +549,8 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
 
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
-    metrics::with_local_recorder(&recorder, || {
+    // The recipes test version 0.25.
+    metrics_0_24::with_local_recorder(&recorder, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap() });
     });
@@ -543,8 +559,8 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
     assert!(recorded.iter().any(|(key, ..)| key.key().name() == "redsync_losses_total"));
     for (key, unit, description, _) in &recorded {
         let expected = match key.key().name().ends_with("_seconds") {
-            true => metrics::Unit::Seconds,
-            false => metrics::Unit::Count,
+            true => metrics_0_24::Unit::Seconds,
+            false => metrics_0_24::Unit::Count,
         };
         assert_eq!(unit, &Some(expected), "{key:?}");
         assert!(description.is_some(), "{key:?}");

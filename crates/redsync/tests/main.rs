@@ -57,6 +57,7 @@ mod secrets;
 mod semaphore;
 mod sent_once;
 mod sentinels;
+mod services;
 mod several_locks;
 mod simulated_time;
 mod simulation;

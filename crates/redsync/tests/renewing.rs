@@ -554,7 +554,8 @@ async fn a_shutdown_waits_for_pending_renewals() {
     settle().await;
     assert!(!shutdown.is_finished());
 
-    assert!(simulation.until_ended(shutdown).await);
+    simulation.pass(20 * MILLIS).await;
+    assert!(!shutdown.await.unwrap(), "the guard is alive");
     assert!(guard.valid_until() > before);
 }
 

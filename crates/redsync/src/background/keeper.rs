@@ -13,7 +13,7 @@ use super::tasks::{Running, TaskCount};
 use crate::clock::Clock;
 use crate::protocol::Instant;
 
-/// A guard, as its keeper sees it.
+/// A guard, as its keeper sees it. Guards know their keeper, so this trait keeps the two files out of a circle.
 pub(crate) trait Kept: Send + Sync + Sized + 'static {
     /// The guard's place among all deadlines, which the keeper writes.
     fn deadline(&self) -> MutexGuard<'_, Option<Deadline>>;
@@ -147,9 +147,12 @@ impl<K: Kept> Keeper<K> {
         }
     }
 
-    /// Renews no guard from now on. Returns the number of guards.
-    pub(crate) fn shut(&self) -> usize {
+    /// Renews no guard from now on.
+    pub(crate) fn shut(&self) {
         self.0.is_shut.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn guards(&self) -> usize {
         self.0.deadlines().guards.len()
     }
 

@@ -2,6 +2,7 @@
 
 mod driver;
 mod keeper;
+mod leaving;
 mod outside;
 mod queue;
 mod tasks;
@@ -9,6 +10,7 @@ mod tickets;
 mod waiters;
 
 pub(crate) use self::keeper::{Deadline, Due, KEEPER_PATIENCE, Keeper, Kept, Untold};
+pub(crate) use self::leaving::Leaving;
 pub(crate) use self::queue::Waiter;
 pub(crate) use self::tasks::TaskTracker;
 pub(crate) use self::tickets::Tickets;

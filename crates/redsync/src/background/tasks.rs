@@ -83,6 +83,11 @@ impl TaskTracker {
         self.home.get().cloned().or_else(|| Handle::try_current().ok()).or_else(|| self.first.get().cloned())
     }
 
+    /// Counts as a task for a caller that is about to start one.
+    pub(crate) fn announce(&self) -> Running {
+        Running::begin(&self.tasks)
+    }
+
     /// Counts a task that repeats a release. `None` if [`MOST_RETRIES`] tasks do so already.
     pub(crate) fn begin_chase(&self) -> Option<Running> {
         let running = Running::begin(&self.retries);

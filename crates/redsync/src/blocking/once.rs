@@ -23,7 +23,7 @@ use crate::several::once::{LastRun, Once as AsyncOnce, Record};
 /// }
 /// # Ok(()) }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a job does nothing until it begins"]
 pub struct Once {
     once: AsyncOnce,
@@ -89,6 +89,7 @@ impl Once {
 }
 
 /// The right to do a job in one period. The blocking form of [`redsync::Turn`](crate::Turn).
+#[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller"]
 pub struct Turn {
     guard: Guard,

@@ -23,7 +23,7 @@ use crate::several::semaphore::{Permit as AsyncPermit, Semaphore as AsyncSemapho
 /// permit.release()?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Semaphore<F = ()> {
     semaphore: AsyncSemaphore<F>,
     thread: Arc<RuntimeThread>,

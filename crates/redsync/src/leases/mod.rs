@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 pub(crate) use self::release::Closing;
-use crate::background::{Deadline, Keeper, TaskTracker, Tickets};
+use crate::background::{Deadline, Keeper, Leaving, TaskTracker, Tickets};
 use crate::clock::Clock;
 use crate::error::{Error, NodeError};
 use crate::events;
@@ -47,6 +47,7 @@ pub(crate) struct Core {
     pub(crate) quorum: Quorum,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: TaskTracker,
+    pub(crate) leaving: Arc<Leaving>,
     pub(crate) keeper: Keeper<LeaseSet>,
     /// The name of this process's channel on the nodes.
     pub(crate) client: ClientId,

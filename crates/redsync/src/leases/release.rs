@@ -65,6 +65,8 @@ impl LeaseSet {
 
     /// Releases the token of a dropped guard in the background, and records the outcome as an event. Never blocks.
     pub(crate) fn abandon_guard(self: &Arc<Self>) {
+        // A shutdown must find either the guard or its release.
+        let _release = self.core.tasks.announce();
         if let Some(closing) = self.begin_closing() {
             let leases = Arc::clone(self);
             closing.run(move |closed| events::released(&leases.config.claim.name, closed.as_ref()));
@@ -139,7 +141,7 @@ impl LeaseSet {
         }
         let mut unsent = Unsent { leases: Arc::clone(self), was_sent: false };
         // If there is no runtime, the task is dropped, and `Unsent` reports that.
-        self.core.tasks.run(async move {
+        self.core.tasks.run(self.core.leaving.track(self.name(), async move {
             let leases = &unsent.leases;
             let mut ballot = leases.ask_to_release(false, leases.core.clock.now());
             ballot.decide(true).await;
@@ -147,7 +149,7 @@ impl LeaseSet {
             ballot.finish().await;
             unsent.was_sent = true;
             unsent.leases.retry_release().await;
-        });
+        }));
     }
 
     /// Sends the release again while some node may have the token: the node may have been out of reach, or an older request may

@@ -144,6 +144,10 @@ impl LeaseSet {
 
     /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost) reports it as the cause.
     pub(super) fn note(&self, result: &Result<(), Error>) {
+        // The loss is not its own cause.
+        if let Err(Error::Lost(_)) = result {
+            return;
+        }
         let failure = result.as_ref().err().cloned().map(Arc::new);
         let former = std::mem::replace(&mut self.plan().failure, failure);
         drop(former);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ask::{Ballot, Hear, Returned, uptime_if};
+use crate::clock::until;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::leases::{Core, LeaseSet, RequestNumber};
@@ -20,6 +21,12 @@ pub(crate) async fn attempt(
     end: Option<Instant>,
 ) -> Result<Guard, Error> {
     core.attend_caller()?;
+    if let Some(sent) = core.leaving.sent(&config.claim.name) {
+        let limit = core.clock.now() + config.timing.timeout.min(core.time_until(end) / 2);
+        if until(&*core.clock, Some(limit), sent).await.is_none() {
+            core.leaving.forget(&config.claim.name);
+        }
+    }
     let mut attempt = Attempt::begin(core, config, false, end)?;
     attempt.ask().await;
     let step = attempt.step();

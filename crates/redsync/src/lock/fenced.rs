@@ -6,7 +6,19 @@ use crate::error::Error;
 use crate::protocol::{Fence, InvalidOption};
 
 /// What a guard knows of its fence: `()` for a lock without fences, [`Fence`] for a lock with them. There is no third.
-pub trait MaybeFence: Copy + fmt::Debug + Send + Sync + Unpin + 'static {
+///
+/// ```
+/// async fn is_free<F: redsync::MaybeFence>(mutex: &redsync::Mutex<F>) -> Result<bool, redsync::Error> {
+///     Ok(mutex.try_lock().await?.is_some())
+/// }
+/// ```
+pub trait MaybeFence: Sealed {}
+
+impl MaybeFence for () {}
+impl MaybeFence for Fence {}
+
+/// No other crate can name this trait, and so none can implement [`MaybeFence`].
+pub trait Sealed: Copy + fmt::Debug + Send + Sync + Unpin + 'static {
     /// True if the nodes are asked for a fence.
     const IS_ASKED_FOR: bool;
 
@@ -18,7 +30,7 @@ pub trait MaybeFence: Copy + fmt::Debug + Send + Sync + Unpin + 'static {
     fn of(agreed: Option<Fence>) -> Result<Self, Error>;
 }
 
-impl MaybeFence for () {
+impl Sealed for () {
     const IS_ASKED_FOR: bool = false;
 
     fn of(_: Option<Fence>) -> Result<Self, Error> {
@@ -26,7 +38,7 @@ impl MaybeFence for () {
     }
 }
 
-impl MaybeFence for Fence {
+impl Sealed for Fence {
     const IS_ASKED_FOR: bool = true;
 
     fn of(agreed: Option<Fence>) -> Result<Self, Error> {

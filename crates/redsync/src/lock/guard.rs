@@ -239,6 +239,12 @@ impl<F> Guard<F> {
         .await
     }
 
+    pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
+        let output = self.run(work).await?;
+        _ = self.unlock().await.inspect_err(events::done_unreleased);
+        Ok(output)
+    }
+
     /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
     ///
     /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long step, or if the

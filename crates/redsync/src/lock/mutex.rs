@@ -54,11 +54,40 @@ impl Mutex {
         Self { core, waiters, process, name, options, is_shared: false, fence: PhantomData }
     }
 
+    /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
+    ///
+    /// Returns the work's result even if the release fails, because the work is done. The lock then expires, and the event
+    /// `work is done, but its release failed` has the error.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let receipt = redsync.mutex("orders:42").run(async { "charged" }).await?;
+    /// # assert_eq!(receipt, "charged");
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * Those of [`lock`](Mutex::lock). The work has not begun.
+    /// * [`Error::Lost`] if the lock is lost before the work completes. Any part of the work may be done, or all of it.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`. The background releases the lock.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
+        self.lock().await?.run_and_release(work).await
+    }
+
     /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier holder.
     ///
     /// A resource that compares fences can reject the late write of a paused holder. [`FenceCheck`](crate::FenceCheck) does
     /// so inside one process, and `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. Most acquisitions
     /// with a fence take no extra round trip.
+    ///
+    /// Each name leaves a counter on each node for 30 days. With a name for each order, set [`fence_retention`](Mutex::fence_retention).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -76,6 +105,23 @@ impl Mutex {
     pub fn fenced(self) -> Mutex<Fence> {
         let Self { core, waiters, process, name, options, is_shared, fence: PhantomData } = self;
         Mutex { core, waiters, process, name, options, is_shared, fence: PhantomData }
+    }
+}
+
+impl Mutex<Fence> {
+    /// As `run` of a lock without fences, but passes the fence to the work: `run(|fence| async move { … })`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the work. The background releases the lock.
+    pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
+        let guard = self.lock().await?;
+        let fence = guard.fence();
+        guard.run_and_release(async move { work(fence).await }).await
     }
 }
 
@@ -104,6 +150,9 @@ impl<F: MaybeFence> Mutex<F> {
 
     /// Acquires the lock. If it is taken, waits in the queue for as long as it takes; [`wait`](Mutex::wait) sets a limit or
     /// another way to wait. Go's redsync: `Mutex.Lock`.
+    ///
+    /// The lock is not re-entrant: a task that holds it and calls this waits for itself. After some seconds, the event
+    /// `lock is held by its own waiter` says so. It is no error, because another future of the task may release the lock.
     ///
     /// All nodes order their queues by the callers' time of arrival, corrected by the nodes' clocks. Callers on different
     /// machines that arrive within milliseconds of each other may be served in either order.

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::events;
 use crate::leases::{LeaseSet, RequestNumber};
 use crate::lock::attempt::{Attempt, Failed};
+use crate::lock::caller::Caller;
 use crate::lock::guard::Guard;
 use crate::protocol::course::{Setback, Step};
 use crate::protocol::{Instant, Ticket};
@@ -116,6 +117,7 @@ impl QueuedCall<'_> {
                 events::waits_for_restarted(&self.settings.name, wait, &refusal);
             }
         }
+        let mut may_wait_for_itself = self.end.is_none();
         let mut first = FirstRequests::of(attempt.leases(), &waiter);
         loop {
             let (now, step) = (core.clock.now(), attempt.step());
@@ -126,6 +128,15 @@ impl QueuedCall<'_> {
                 }
                 self.has_waited(now.saturating_since(joined));
                 return Ok(step);
+            }
+            // Only once and after a while, because this looks at all guards.
+            if now.saturating_since(joined) >= Duration::from_secs(1)
+                && std::mem::take(&mut may_wait_for_itself)
+            {
+                let (caller, name) = (Caller::current(), &self.settings.name);
+                if core.keeper.any(|leases| leases.is_of(caller, name)) {
+                    events::waits_for_itself(name);
+                }
             }
             let look_at = waiter.look_again_at(self.began, now)?;
             if !waiter.attend() {
