@@ -368,9 +368,8 @@ mod metric {
             let labels = [("node", node.clone()), ("operation", operation.into()), ("error", failure.into())];
             both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1));
         }
-        both!(
-            metrics::histogram!(NODE_SECONDS, "node" => node.clone(), "operation" => operation).record(took)
-        );
+        let labels = [("node", node), ("operation", operation.into())];
+        both!(metrics::histogram!(NODE_SECONDS, &labels).record(took));
     }
 }
 

@@ -410,9 +410,10 @@ async fn connections_disable_nagles_algorithm() {
 /// Returns a second descriptor of this process's only socket that is connected to `port`.
 fn socket_connected_to(port: u16) -> OwnedFd {
     let this_process = pidfd_open(getpid(), PidfdFlags::empty()).unwrap();
-    let numbers = fs::read_dir("/proc/self/fd").unwrap().map(|entry| {
-        let name = entry.unwrap().file_name();
-        name.to_str().unwrap().parse().unwrap()
+    let numbers = fs::read_dir("/proc/self/fd").unwrap().flatten().filter_map(|entry| {
+        // To close a second descriptor of a file would end this process's locks on it.
+        let is_socket = fs::read_link(entry.path()).ok()?.to_str()?.starts_with("socket:");
+        entry.file_name().to_str().filter(|_| is_socket)?.parse().ok()
     });
     let is_wanted = |socket: &OwnedFd| {
         let peer = getpeername(socket).ok().flatten();

@@ -398,7 +398,7 @@ fn under_restarts_fences_grow_in_the_order_of_acquisition() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     // The recorder belongs to this thread, so all tasks run on it.
-    metrics::with_local_recorder(&recorder, || {
+    metrics_0_24::with_local_recorder(&recorder, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let seconds = std::env::var("REDSYNC_TEST_SECONDS").map_or(4, |seconds| seconds.parse().unwrap());
         for nodes in [1, 3, 5] {

@@ -80,7 +80,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
             return;
         }
         let channels = pushes.subscribed().channels.clone();
-        for (channel, _) in &channels {
+        let Ok(takes_pushes) = self.takes_pushes().await else { return };
+        for (channel, _) in channels.iter().filter(|_| takes_pushes) {
             let sent = Self::send(self.connection.clone(), &Command::new("SUBSCRIBE").arg(channel)).await;
             if sent.is_err_and(|fault| fault.code().is_none()) {
                 return;
