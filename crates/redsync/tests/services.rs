@@ -65,7 +65,7 @@ async fn run_stops_the_work_when_the_lock_is_lost() {
     let mutex = Redsync::builder().urls(["memory:"]).clock(clock.clone()).build().unwrap().mutex("name");
     let work = async {
         clock.advance(Duration::from_secs(9));
-        pending::<()>().await
+        pending::<()>().await;
     };
     assert_eq!(mutex.run(work).await.unwrap_err().kind(), ErrorKind::Lost);
 }

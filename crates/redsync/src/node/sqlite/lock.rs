@@ -17,14 +17,15 @@ use crate::protocol::{Fence, Instant, LockName, Token};
 pub(super) type FileStep<'a, 'q> = Step<'a, TokenText, FileQueue<'q>>;
 
 impl Change<'_> {
-    /// Runs one request on one name.
+    /// Runs one request on one name. If it is `about` one token, it gets only the readers that it can concern.
     pub(super) fn step<T>(
         &self,
         name: &LockName,
+        about: Option<&Token>,
         request: impl FnOnce(&mut FileStep<'_, '_>) -> rusqlite::Result<T>,
     ) -> rusqlite::Result<T> {
         let (name, wall_micros) = (name.as_str(), self.clock.wall_micros());
-        let (former, now) = load(&self.transaction, name, || instant(self.now), wall_micros)?;
+        let (former, now) = load(&self.transaction, name, about, || instant(self.now), wall_micros)?;
         let (mut lock, mut queue) = (former.clone(), FileQueue { change: self, name });
         let listens = |client: &String| !self.listeners.is_gone(client);
         let mut step = Step::new(&mut lock, &mut queue, &listens, now, wall_micros);
@@ -86,14 +87,17 @@ impl Change<'_> {
 pub(super) fn load(
     connection: &Connection,
     name: &str,
+    about: Option<&Token>,
     now: impl FnOnce() -> Instant,
     wall_micros: u64,
 ) -> rusqlite::Result<(Lock<TokenText>, Instant)> {
     let (mut lock, now) = load_lease(connection, name, now)?;
     if lock.read_until().is_some() {
         lock.readers = connection
-            .prepare_cached("SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2")?
-            .query_map((name, nanos(now)), |row| Ok((TokenText(row.get(0)?), instant(row.get(1)?))))?
+            .prepare_cached(READERS)?
+            .query_map((name, nanos(now), about.map(Token::as_str)), |row| {
+                Ok((TokenText(row.get(0)?), instant(row.get(1)?)))
+            })?
             .collect::<rusqlite::Result<_>>()?;
     }
     lock.counter = connection
@@ -132,6 +136,11 @@ pub(super) fn load_lease(
     Ok((lock, now))
 }
 
+/// All readers; or the token `?3`, those that a hand-over may reach, and the last other one, with which the shared lease ends.
+const READERS: &str = "SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2 AND ?3 IS NULL
+    UNION ALL SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2
+        AND token IN (SELECT ?3 UNION ALL SELECT token FROM redsync_line WHERE name = ?1)
+    UNION ALL SELECT token, max(ends) FROM redsync_readers WHERE name = ?1 AND ends > ?2 AND token <> ?3 GROUP BY name";
 const WRITE_LEASE: &str = "INSERT OR REPLACE INTO redsync_leases
     (name, token, granted, ends, boot, round, fence) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
 const WRITE_READER: &str = "INSERT OR REPLACE INTO redsync_readers

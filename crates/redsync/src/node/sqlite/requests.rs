@@ -14,7 +14,8 @@ use crate::protocol::{LockName, Round, Token};
 
 impl Store {
     pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let (name, claim, clock) = (&claim.name, claim.unnamed(), Arc::clone(&self.clock));
+        let (name, token, claim, clock) =
+            (&claim.name, &claim.token, claim.unnamed(), Arc::clone(&self.clock));
         // Reading blocks no other process. So clients that poll do not delay the holder's release.
         let (lock, now) = self.read(|connection| load_lease(connection, name.as_str(), || clock.now()))?;
         if let Some(holder) = lock.holder(now)
@@ -24,24 +25,27 @@ impl Store {
             return Ok(Acquired::Taken(holder));
         }
         self.make_room()?;
-        acquired(self.step(name, |step| step.acquire(&claim))?)
+        acquired(self.step(name, Some(token), |step| step.acquire(&claim))?)
     }
 
     pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
-        self.step(&claim.name, |step| Ok(step.extend(&claim.unnamed(), if_free)))
+        self.step(&claim.name, Some(&claim.token), |step| Ok(step.extend(&claim.unnamed(), if_free)))
     }
 
     pub(super) fn enter(&mut self, client: &ClientId, places: &[Place]) -> Result<Entered, NodeFault> {
         let name = &places.first().ok_or_else(no_places)?.claim.name;
+        let about = if let [only] = places { Some(&only.claim.token) } else { None };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
         self.make_room()?;
-        self.step(name, |step| Ok(Entered::after(step.enter(&client.to_string(), &places)?, step)))
+        self.step(name, about, |step| Ok(Entered::after(step.enter(&client.to_string(), &places)?, step)))
     }
 
     pub(super) fn yield_lease(&mut self, client: &ClientId, place: &Place) -> Result<Entered, NodeFault> {
-        let (name, place) = (&place.claim.name, place.unnamed());
+        let (name, about, place) = (&place.claim.name, Some(&place.claim.token), place.unnamed());
         self.make_room()?;
-        self.step(name, |step| Ok(Entered::after(step.yield_lease(&client.to_string(), &place)?, step)))
+        self.step(name, about, |step| {
+            Ok(Entered::after(step.yield_lease(&client.to_string(), &place)?, step))
+        })
     }
 
     pub(super) fn release(
@@ -50,7 +54,7 @@ impl Store {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        self.step(name, |step| step.release(&token.clone().into(), succession))
+        self.step(name, Some(token), |step| step.release(&token.clone().into(), succession))
     }
 
     /// Releases each of `places` in one transaction.
@@ -60,7 +64,9 @@ impl Store {
         }
         self.change(|change| {
             for (name, token) in places {
-                change.step(name, |step| step.release(&token.clone().into(), Succession::HandOver))?;
+                change.step(name, Some(token), |step| {
+                    step.release(&token.clone().into(), Succession::HandOver)
+                })?;
             }
             Ok(())
         })
@@ -71,7 +77,7 @@ impl Store {
         self.read(|connection| {
             // The transaction gives all queries the same view of the file. It has nothing to commit.
             let view = connection.unchecked_transaction()?;
-            let (lock, now) = load(&view, name.as_str(), || clock.now(), clock.wall_micros())?;
+            let (lock, now) = load(&view, name.as_str(), None, || clock.now(), clock.wall_micros())?;
             let (queue, waiting) = (shown(&view, name.as_str())?, length(&view, name.as_str())?);
             Ok(Look::of(&lock, queue, waiting, now).at(clock.wall_micros()))
         })
@@ -120,9 +126,10 @@ impl Store {
     fn step<T>(
         &mut self,
         name: &LockName,
+        about: Option<&Token>,
         request: impl Fn(&mut FileStep<'_, '_>) -> rusqlite::Result<T>,
     ) -> Result<T, NodeFault> {
-        self.change(|change| change.step(name, &request))
+        self.change(|change| change.step(name, about, &request))
     }
 }
 
