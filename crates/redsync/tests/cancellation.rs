@@ -1,8 +1,7 @@
 //! Futures dropped at any point, guards dropped anywhere, and runtimes that end. The library releases every
 //! key.
 
-use std::fmt;
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -10,10 +9,10 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
-use redsync::node::{Acquired, Answer, Claim, MemoryNode, Node, NodeFault, Released, Succession};
-use redsync::{Guard, LockName, Redsync, Token, Wait};
+use redsync::node::MemoryNode;
+use redsync::{Guard, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -442,13 +441,13 @@ fn a_runtime_that_ends_with_guards_alive_neither_panics_nor_hangs() {
 
 #[test]
 fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
-    let node = NeverReleases { store: MemoryNode::new(), asked: Arc::default() };
-    let asked = Arc::clone(&node.asked);
+    let node = Scripted::new();
+    node.refuses_connection(&[Kind::Release]);
+    let redsync = Redsync::new(node.clone()).unwrap();
     let [runtime, _] = runtimes();
 
     let took = in_time(move || {
         runtime.block_on(async move {
-            let redsync = Redsync::new(node).unwrap();
             let guard = redsync.mutex("name").lock().await.unwrap();
             let began = Instant::now();
             drop(guard);
@@ -458,31 +457,9 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
         })
     });
 
-    let asked = asked.load(Ordering::SeqCst);
+    let asked = node.count(Kind::Release);
     assert!((2..=50).contains(&asked), "{asked} release requests");
     assert!(took < EXPIRY / 2, "the runtime was blocked for {took:?}");
-}
-
-/// A node that is unreachable for every release.
-#[derive(Debug)]
-struct NeverReleases {
-    store: MemoryNode,
-    asked: Arc<AtomicUsize>,
-}
-
-impl Node for NeverReleases {
-    delegate!(store: identity, uptime, health_warnings, acquire, extend, enter, yield_lease, inspect, list, listen);
-
-    fn release<'a>(&'a self, _: &'a LockName, _: &'a Token, _: Succession) -> Answer<'a, Released> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        Box::pin(ready(Err(NodeFault::unreachable("connection refused"))))
-    }
-}
-
-impl fmt::Display for NeverReleases {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.store.fmt(f)
-    }
 }
 
 #[test]
@@ -561,36 +538,18 @@ impl tracing::Subscriber for Warnings {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-/// A memory node that grants at once and delays its answer. Counts the answers that a caller received.
-#[derive(Debug)]
-struct DelaysAnswers {
-    node: MemoryNode,
-    answers: Arc<AtomicUsize>,
-}
-
-impl fmt::Display for DelaysAnswers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for DelaysAnswers {
-    delegate!(node: identity, uptime, health_warnings, extend, enter, yield_lease, release, inspect, list, listen);
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        Box::pin(async move {
-            let acquired = self.node.acquire(claim).await;
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            self.answers.fetch_add(1, Ordering::SeqCst);
-            acquired
-        })
-    }
-}
-
 #[test]
 fn a_stalled_runtime_does_not_delay_background_tasks_of_another() {
     let answers = Arc::new(AtomicUsize::new(0));
-    let late = DelaysAnswers { node: MemoryNode::new(), answers: Arc::clone(&answers) };
+    let (late, counted) = (Scripted::new(), Arc::clone(&answers));
+    late.answers_after(&[Kind::Acquire], move || {
+        let counted = Arc::clone(&counted);
+        async move {
+            // Later than the majority.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            counted.fetch_add(1, Ordering::SeqCst);
+        }
+    });
     let builder = Redsync::builder().nodes([MemoryNode::new(), MemoryNode::new()]);
     let redsync = builder.nodes(late).build().unwrap();
     let idle = Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,16 +1,14 @@
 //! Several runtimes share the renewal of guards. A runtime that stalls, starts late or ends does not harm the
 //! guards of the others.
 
-use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, connect};
 use redsync::Redsync;
-use redsync::node::{Answer, Claim, Extended, IfFree, MemoryNode, Node};
+use redsync::node::MemoryNode;
 use redsync_testkit::{servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
@@ -128,43 +126,20 @@ fn a_busy_runtime_still_renews_its_guards() {
     panic!("each new keeper was replaced before it ran");
 }
 
-/// A node that does not answer the first `extend`.
-#[derive(Debug)]
-struct SilentOnce {
-    node: MemoryNode,
-    is_silent: AtomicBool,
-}
-
-impl fmt::Display for SilentOnce {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for SilentOnce {
-    delegate!(node: identity, uptime, health_warnings, acquire, enter, yield_lease, release, inspect, list, listen);
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        match self.is_silent.swap(false, Ordering::SeqCst) {
-            true => Box::pin(std::future::pending()),
-            false => self.node.extend(claim, if_free),
-        }
-    }
-}
-
 #[test]
 fn another_runtime_repeats_a_renewal_of_a_stalled_one() {
     let is_held = held_in_some_round(|| {
-        let node = SilentOnce { node: MemoryNode::new(), is_silent: AtomicBool::new(true) };
-        let node = Arc::new(node);
-        let redsync = Redsync::new(Arc::clone(&node)).unwrap();
+        let node = Scripted::new();
+        node.hangs(&[Kind::Extend]);
+        let redsync = Redsync::new(node.clone()).unwrap();
         let (stalled, healthy) = (current_thread(), multi_thread(1));
         let guard = stalled.block_on(async {
             let guard = redsync.mutex("name").expiry(Duration::from_secs(4)).lock().await.unwrap();
             // The renewal starts and gets no answer. Then no thread drives this runtime any more.
-            while node.is_silent.load(Ordering::SeqCst) {
+            while node.count(Kind::Extend) == 0 {
                 sleep(MILLIS).await;
             }
+            node.answers(&[Kind::Extend]);
             guard
         });
 

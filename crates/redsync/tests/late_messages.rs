@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::delayed_node::{DelayedNode, Delivery, direct, over_nodes, settle, until};
+use crate::support::delayed_node::{DelayedNode, Delivery, delayed, direct, over_nodes, settle, until};
 use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, over, timed, with_causes};
 use redsync::node::{ClientId, MemoryNode, Node, SqliteNode, Succession};
 use redsync::redis::RedisNode;
@@ -23,7 +23,7 @@ const SOON: Duration = Duration::from_secs(1);
 /// Returns a node, a client whose messages the test can delay, and a client with a fast connection.
 fn one_delayed_node() -> (Arc<DelayedNode>, Redsync, Redsync) {
     let node = DelayedNode::new();
-    let waiter = over_nodes(Arc::clone(&node));
+    let waiter = over_nodes(node.delayed());
     let others = over_nodes(node.direct());
     (node, waiter, others)
 }
@@ -127,7 +127,7 @@ async fn an_adopted_lease_of_three_nodes_gets_its_full_expiry() {
 async fn a_waiter_whose_yield_was_lost_holds_by_a_new_token() {
     for delivery in [Delivery::Lost, Delivery::Delayed] {
         let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
-        let waiter = over_nodes(nodes.clone());
+        let waiter = over_nodes(delayed(&nodes));
         let others = over_nodes(direct(&nodes));
         let other_majority = over_nodes(direct(&nodes[1..]));
         let held = other_majority.mutex("name").fail_fast(false).lock().await.unwrap();
@@ -159,7 +159,7 @@ async fn a_waiter_whose_yield_was_lost_holds_by_a_new_token() {
 #[tokio::test]
 async fn a_waiter_yields_a_minority_long_before_it_renews_its_place() {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
-    let waiter = over_nodes(nodes.clone());
+    let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
     let held = others.mutex("name").fail_fast(false).lock().await.unwrap();
     // Places are renewed every 20 s at this expiry.
@@ -178,7 +178,7 @@ async fn a_waiter_yields_a_minority_long_before_it_renews_its_place() {
 #[tokio::test]
 async fn a_waiter_does_not_hold_while_a_yield_is_unanswered() {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
-    let waiter = over_nodes(nodes.clone());
+    let waiter = over_nodes(delayed(&nodes));
     let other_majority = over_nodes(direct(&nodes[1..]));
     let held = other_majority.mutex("name").fail_fast(false).lock().await.unwrap();
     nodes[0].yields(Delivery::Delayed);
@@ -206,7 +206,7 @@ async fn a_waiter_does_not_hold_while_a_yield_is_unanswered() {
 async fn a_yield_in_a_stalled_runtime_does_not_delay_the_waiter_by_an_expiry() {
     let expiry = Duration::from_secs(6);
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
-    let waiter = over_nodes(nodes.clone());
+    let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
     let held = others.mutex("name").fail_fast(false).lock().await.unwrap();
     // The driver of the queue runs in the runtime of the first waiter.
@@ -303,7 +303,7 @@ async fn a_grant_pushed_during_a_failed_release_is_released_again() {
 /// clients keep their background work alive.
 async fn grant_pushed_during_its_release() -> ([Redsync; 2], Arc<DelayedNode>) {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
-    let waiter = over_nodes(nodes.clone());
+    let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
     let held = others.mutex("name").lock().await.unwrap();
     // At this expiry, the leases outlast the test.

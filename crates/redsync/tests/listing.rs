@@ -1,13 +1,10 @@
 //! Lists of held locks, which a majority decides, and `force_unlock`.
 
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use redsync::inspect::{Holder, LockState, Search, TimeLeft};
-use redsync::node::{Acquired, Answer, Claim, Extended, IfFree, Listed, MemoryNode, Node, NodeFault, Page};
+use redsync::node::{Listed, NodeFault};
 use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
 use redsync_testkit::{RedisServer, servers};
 use tokio::time::timeout;
@@ -77,46 +74,14 @@ async fn a_lock_is_unknown_when_no_majority_answers_the_list() {
     assert_eq!(listing.locks[0].state, LockState::Unknown);
 }
 
-/// A memory node whose list is out of date.
-#[derive(Debug)]
-struct StaleList {
-    node: MemoryNode,
-    lists: Listed,
-    fails_to_count: AtomicBool,
-}
-
-impl Node for StaleList {
-    delegate!(node: identity, uptime, health_warnings, enter, yield_lease, release, inspect, listen);
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.node.acquire(claim)
-    }
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        match self.fails_to_count.load(Ordering::SeqCst) && claim.fence.is_some() {
-            true => Box::pin(async { Err(NodeFault::refused("FENCE", "the counter is no number")) }),
-            false => self.node.extend(claim, if_free),
-        }
-    }
-
-    fn list<'a>(&'a self, _: &'a Search, _: &'a str) -> Answer<'a, Page> {
-        Box::pin(async { Ok(Page::new(vec![self.lists.clone()], None)) })
-    }
-}
-
-impl fmt::Display for StaleList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
 /// Each node lists another former holder.
-fn nodes_with_stale_lists() -> (Redsync, Vec<Arc<StaleList>>) {
-    let nodes: Vec<Arc<StaleList>> = ["ann", "bob", "cem"]
+fn nodes_with_stale_lists() -> (Redsync, Vec<Scripted>) {
+    let nodes: Vec<Scripted> = ["ann", "bob", "cem"]
         .map(|former| {
             let holder = Holder::new(former, TimeLeft::For(Duration::from_secs(5)));
-            let lists = Listed::new(LockName::new("name").unwrap(), holder, 0);
-            Arc::new(StaleList { node: MemoryNode::new(), lists, fails_to_count: AtomicBool::new(false) })
+            let node = Scripted::new();
+            node.lists(vec![Listed::new(LockName::new("name").unwrap(), holder, 0)]);
+            node
         })
         .into();
     let redsync = Redsync::new(nodes.clone()).unwrap();
@@ -207,7 +172,12 @@ async fn force_unlock_ends_only_the_inspected_holder() {
 async fn force_unlock_works_on_nodes_that_cannot_raise_their_counters() {
     let (redsync, nodes) = nodes_with_stale_lists();
     let guard = redsync.mutex("name").fenced().lock().await.unwrap();
-    nodes.iter().for_each(|node| node.fails_to_count.store(true, Ordering::SeqCst));
+    for node in &nodes {
+        node.on(&[Kind::Extend], |request, apply| match request.is_fenced {
+            false => apply,
+            true => Box::pin(async { Err(NodeFault::refused("FENCE", "the counter is no number")) }),
+        });
+    }
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     redsync.mutex("name").force_unlock(&holder).await.unwrap();
     assert!(redsync.inspect("name").await.unwrap().holder().is_none());

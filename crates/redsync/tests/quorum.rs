@@ -7,9 +7,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, connect, keys_on, timed};
-use redsync::node::{Acquired, Answer, Claim, Node};
+use redsync::clock::SystemClock;
+use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
@@ -251,36 +252,19 @@ fn direct(server: &RedisServer) -> Arc<dyn Node> {
     Arc::new(RedisNode::open(&server.url()).unwrap())
 }
 
+/// Returns a node on which the rival asks first. It answers once the rival has been refused on its other node.
 fn after_the_rival(server: &RedisServer, both_are_refused: &Arc<Barrier>) -> Arc<dyn Node> {
-    let node = RedisNode::open(&server.url()).unwrap();
-    Arc::new(AfterTheRival { node, both_are_refused: Arc::clone(both_are_refused) })
-}
-
-/// A node on which the rival asks first. It answers once the rival has been refused on its other node.
-#[derive(Debug)]
-struct AfterTheRival {
-    node: RedisNode,
-    both_are_refused: Arc<Barrier>,
-}
-
-impl Node for AfterTheRival {
-    delegate!(node: identity, uptime, health_warnings, extend, enter, yield_lease, release, inspect, list, listen);
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        Box::pin(async move {
-            loop {
-                if let Some(rival) = self.node.inspect(&claim.name).await?.holder {
-                    // Neither client may release before both have been refused.
-                    self.both_are_refused.wait().await;
-                    return Ok(Acquired::Taken(rival));
-                }
-            }
-        })
-    }
-}
-
-impl fmt::Display for AfterTheRival {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
+    let node = Scripted::around(RedisNode::open(&server.url()).unwrap(), SystemClock);
+    let shared = (Arc::clone(&node.direct), Arc::clone(both_are_refused));
+    node.on(&[Kind::Acquire], move |request, apply| {
+        let ((direct, both_are_refused), name) = (shared.clone(), request.name.clone());
+        async move {
+            while direct.inspect(&name).await?.holder.is_none() {}
+            apply.await?;
+            // Neither client may release before both have been refused.
+            both_are_refused.wait().await;
+            Ok(())
+        }
+    });
+    Arc::new(node)
 }

@@ -1,17 +1,13 @@
 //! Renewal on a driven clock: exact to the nanosecond, and days pass in milliseconds.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, assert_contains, both_ways};
 use redsync::clock::{Clock, DrivenClock, Instant};
-use redsync::node::{Answer, Claim, Extended, IfFree, MemoryNode, Node, NodeFault};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::timeout;
@@ -27,20 +23,10 @@ const DRIFT: Duration = Duration::from_millis(82);
 const EXPIRY: Duration = Duration::from_secs(8);
 const TRUSTED: Duration = Duration::from_millis(8_000 - 82);
 
-/// A memory node that can be unreachable and can delay its answers to `extend`.
-#[derive(Debug)]
-struct Scripted {
-    node: MemoryNode,
-    clock: DrivenClock,
-    fails: AtomicBool,
-    delay: Mutex<Duration>,
-    extensions: AtomicUsize,
-}
-
 /// Two clients of the same nodes.
 struct Simulation {
     clock: DrivenClock,
-    nodes: Vec<Arc<Scripted>>,
+    nodes: Vec<Scripted>,
     redsync: Redsync,
     rival: Redsync,
 }
@@ -48,16 +34,7 @@ struct Simulation {
 fn simulated(nodes: usize) -> Simulation {
     let clock = DrivenClock::new();
     clock.advance(SECOND);
-    let scripted = |_| {
-        Arc::new(Scripted {
-            node: MemoryNode::with_clock(clock.clone()),
-            clock: clock.clone(),
-            fails: AtomicBool::new(false),
-            delay: Mutex::default(),
-            extensions: AtomicUsize::new(0),
-        })
-    };
-    let nodes: Vec<Arc<Scripted>> = (0..nodes).map(scripted).collect();
+    let nodes: Vec<Scripted> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
     let over = || Redsync::builder().clock(clock.clone()).nodes(nodes.clone()).build().unwrap();
     let (redsync, rival) = (over(), over());
     Simulation { clock, nodes, redsync, rival }
@@ -99,11 +76,18 @@ impl Simulation {
     }
 
     fn extensions(&self) -> usize {
-        self.nodes.iter().map(|node| node.extensions.load(Ordering::SeqCst)).sum()
+        self.nodes.iter().map(|node| node.count(Kind::Extend)).sum()
     }
 
-    fn fail(&self, fails: bool) {
-        self.nodes.iter().for_each(|node| node.fails.store(fails, Ordering::SeqCst));
+    fn fail_extensions(&self) {
+        self.nodes.iter().for_each(|node| node.refuses_connection(&[Kind::Extend]));
+    }
+
+    fn answer_extensions_after(&self, delay: Duration) {
+        for node in &self.nodes {
+            let clock = self.clock.clone();
+            node.answers_after(&[Kind::Extend], move || clock.sleep_until(clock.now() + delay));
+        }
     }
 }
 
@@ -199,21 +183,6 @@ async fn the_lost_signal_does_not_complete_a_nanosecond_early() {
 }
 
 #[tokio::test]
-async fn a_guard_that_expired_during_a_suspend_is_lost_and_asks_no_node() {
-    let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    let waiting = tokio::spawn(guard.lost());
-    settle().await;
-
-    // The clock jumps, as after a suspend.
-    simulation.clock.advance(HOUR);
-    settle().await;
-
-    assert!(waiting.is_finished());
-    assert_eq!(simulation.extensions(), 0);
-}
-
-#[tokio::test]
 async fn a_guard_without_renewal_asks_no_node() {
     let simulation = simulated(3);
     let _guard = simulation.redsync.mutex("name").renew(false).lock().await.unwrap();
@@ -306,7 +275,7 @@ async fn renewals_keep_the_expiry_of_a_longer_extension() {
 async fn renewal_keeps_a_guard_after_a_dropped_shorter_extension() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").expiry(HOUR).lock().await.unwrap();
-    simulation.nodes.iter().for_each(|node| *node.delay.lock().unwrap() = 10 * MILLIS);
+    simulation.answer_extensions_after(10 * MILLIS);
     {
         let mut extending = pin!(guard.extend_by(EXPIRY));
         let polled = poll_fn(|context| Poll::Ready(extending.as_mut().poll(context))).await;
@@ -325,11 +294,11 @@ async fn failed_renewals_are_retried_until_the_end() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
     let first_end = guard.valid_until();
-    simulation.fail(true);
+    simulation.fail_extensions();
     simulation.pass(TRUSTED - 50 * MILLIS).await;
     assert_eq!(guard.valid_until(), first_end);
 
-    simulation.fail(false);
+    simulation.answer_extensions_after(Duration::ZERO);
     simulation.pass(50 * MILLIS).await;
 
     assert!(guard.valid_until() > first_end + TRUSTED / 2, "the guard is renewed");
@@ -341,7 +310,7 @@ async fn a_guard_whose_renewals_all_fail_is_lost_exactly_at_its_end() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
     let end = guard.valid_until();
-    simulation.fail(true);
+    simulation.fail_extensions();
 
     assert_eq!(simulation.loss_of(&guard).await, end);
 }
@@ -350,7 +319,7 @@ async fn a_guard_whose_renewals_all_fail_is_lost_exactly_at_its_end() {
 async fn failed_renewals_are_retried_with_pauses() {
     let simulation = simulated(1);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.fail(true);
+    simulation.fail_extensions();
 
     simulation.loss_of(&guard).await;
 
@@ -362,7 +331,7 @@ async fn failed_renewals_are_retried_with_pauses() {
 async fn a_guard_renews_itself_with_a_failing_minority() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.nodes[1].fails.store(true, Ordering::SeqCst);
+    simulation.nodes[1].refuses_connection(&[Kind::Extend]);
 
     simulation.pass(HOUR).await;
 
@@ -426,7 +395,7 @@ async fn a_dropped_guard_is_not_renewed() {
 async fn a_guard_dropped_during_its_renewal_is_released() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.nodes.iter().for_each(|node| *node.delay.lock().unwrap() = 10 * MILLIS);
+    simulation.answer_extensions_after(10 * MILLIS);
     while simulation.extensions() == 0 {
         simulation.step(simulation.clock.now() + HOUR).await;
     }
@@ -442,11 +411,10 @@ async fn a_renewal_answered_after_the_end_does_not_revive_the_guard() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").timeout_factor(0.9).lock().await.unwrap();
     let end = guard.valid_until();
-    simulation.fail(true);
+    simulation.fail_extensions();
     simulation.pass(TRUSTED - 100 * MILLIS).await;
     // From here on, the nodes extend at once but answer after the guard's end.
-    simulation.fail(false);
-    simulation.nodes.iter().for_each(|node| *node.delay.lock().unwrap() = 200 * MILLIS);
+    simulation.answer_extensions_after(200 * MILLIS);
 
     assert_eq!(simulation.loss_of(&guard).await, end);
     simulation.pass(SECOND).await;
@@ -544,7 +512,7 @@ async fn a_shutdown_waits_for_the_releases_of_dropped_guards() {
 async fn a_shutdown_waits_for_pending_renewals() {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.nodes.iter().for_each(|node| *node.delay.lock().unwrap() = 10 * MILLIS);
+    simulation.answer_extensions_after(10 * MILLIS);
     while simulation.extensions() == 0 {
         simulation.step(simulation.clock.now() + HOUR).await;
     }
@@ -557,27 +525,4 @@ async fn a_shutdown_waits_for_pending_renewals() {
     simulation.pass(20 * MILLIS).await;
     assert!(!shutdown.await.unwrap(), "the guard is alive");
     assert!(guard.valid_until() > before);
-}
-
-impl fmt::Display for Scripted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for Scripted {
-    delegate!(node: identity, uptime, health_warnings, acquire, enter, yield_lease, release, inspect, list, listen);
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        Box::pin(async move {
-            self.extensions.fetch_add(1, Ordering::SeqCst);
-            if self.fails.load(Ordering::SeqCst) {
-                return Err(NodeFault::unreachable("the test makes it fail"));
-            }
-            let extended = self.node.extend(claim, if_free).await;
-            let delay = *self.delay.lock().unwrap();
-            self.clock.sleep_until(self.clock.now() + delay).await;
-            extended
-        })
-    }
 }

@@ -1,22 +1,17 @@
 //! Restarted servers and promoted replicas may have lost leases. Their votes do not count until no holder can
 //! trust a lost lease.
 
-use std::fmt;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::delegate::delegate;
 use crate::support::own_client::PlainClient;
 use crate::support::{DEADLINE, assert_contains, both_ways, keys_on, over, timed, wait_until_empty};
-use redsync::clock::{Clock, DrivenClock, Instant, SystemClock};
-use redsync::node::{Acquired, Answer, Claim, ClientId, Entered, MemoryNode, Node, Place, Uptime};
+use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::redis::RedisNode;
-use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
+use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
-const NANOSECOND: Duration = Duration::from_nanos(1);
 
 /// Connects to `servers` with the restart guard on.
 async fn guarded(servers: &[RedisServer]) -> Redsync {
@@ -460,117 +455,4 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
     let locked = timeout(DEADLINE, redsync.mutex("name").expiry(SECOND).lock()).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-}
-
-/// A memory node with a fixed start time and delayed answers to `acquire`.
-#[derive(Debug)]
-struct Restarted {
-    node: MemoryNode,
-    clock: DrivenClock,
-    up_since: Instant,
-    delay: Mutex<Duration>,
-    reports_uptime: bool,
-}
-
-const EXPIRY: Duration = Duration::from_secs(8);
-const DRIFT: Duration = Duration::from_millis(82);
-
-fn restarted(reports_uptime: bool) -> (DrivenClock, Arc<Restarted>, Redsync) {
-    let clock = DrivenClock::new();
-    clock.advance(100 * SECOND);
-    let node = MemoryNode::with_clock(clock.clone());
-    let (up_since, delay) = (clock.now(), Mutex::default());
-    let node = Arc::new(Restarted { node, clock: clock.clone(), up_since, delay, reports_uptime });
-    let builder = Redsync::builder().clock(clock.clone()).restart_guard(true);
-    let redsync = builder.nodes(Arc::clone(&node)).build().unwrap();
-    (clock, node, redsync)
-}
-
-#[tokio::test]
-async fn a_vote_does_not_count_until_the_last_nanosecond_of_expiry_plus_drift() {
-    let (clock, _, redsync) = restarted(true);
-    clock.advance(EXPIRY + DRIFT - NANOSECOND);
-
-    let error = redsync.mutex("name").try_lock().await.unwrap_err();
-
-    let [NodeError::Withheld { wait, .. }] = error.nodes() else { panic!("{error}") };
-    assert_eq!(*wait, Some(NANOSECOND));
-}
-
-#[tokio::test]
-async fn a_vote_counts_after_expiry_plus_drift() {
-    let (clock, _, redsync) = restarted(true);
-    clock.advance(EXPIRY + DRIFT);
-
-    let tried = redsync.mutex("name").try_lock().await;
-
-    assert!(tried.unwrap().expect("the lock is free").is_valid());
-}
-
-#[tokio::test]
-async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
-    let (clock, _, redsync) = restarted(true);
-    clock.advance(SECOND);
-
-    let error = redsync.mutex("name").expiry(10 * SECOND).drift_factor(0.5).try_lock().await.unwrap_err();
-
-    let [NodeError::Withheld { wait, .. }] = error.nodes() else { panic!("{error}") };
-    assert_eq!(*wait, Some(10 * SECOND + 5 * SECOND + Duration::from_millis(2) - SECOND));
-}
-
-#[tokio::test]
-async fn a_vote_does_not_count_for_an_attempt_from_the_quarantine() {
-    let (clock, node, redsync) = restarted(true);
-    clock.advance(EXPIRY + DRIFT - NANOSECOND);
-    *node.delay.lock().unwrap() = Duration::from_millis(20);
-
-    let error = redsync.mutex("name").try_lock().await.unwrap_err();
-
-    assert!(clock.now() > node.up_since + EXPIRY + DRIFT, "the node answers after the quarantine");
-    let [NodeError::Withheld { wait, .. }] = error.nodes() else { panic!("{error}") };
-    assert_eq!(*wait, Some(Duration::ZERO));
-}
-
-#[tokio::test]
-async fn a_node_with_an_unknown_uptime_never_votes() {
-    let (clock, _, redsync) = restarted(false);
-    clock.advance(1_000 * EXPIRY);
-
-    let error = redsync.mutex("name").try_lock().await.unwrap_err();
-
-    let [NodeError::Withheld { wait: None, .. }] = error.nodes() else { panic!("{error}") };
-    assert_contains(&error.to_string(), &["does not report its uptime"]);
-}
-
-impl fmt::Display for Restarted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for Restarted {
-    delegate!(node: identity, health_warnings, extend, yield_lease, release, inspect, list, listen);
-
-    fn uptime<'a>(&'a self, _: &'a LockName) -> Answer<'a, Uptime> {
-        Box::pin(async move {
-            let uptime = self.clock.now().saturating_since(self.up_since);
-            Ok(if self.reports_uptime { Uptime::AtLeast(uptime) } else { Uptime::Unknown })
-        })
-    }
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        Box::pin(async move {
-            let acquired = self.node.acquire(claim).await;
-            self.clock.advance(*self.delay.lock().unwrap());
-            acquired
-        })
-    }
-
-    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        Box::pin(async move {
-            let entered = self.node.enter(client, places).await;
-            self.clock.advance(*self.delay.lock().unwrap());
-            entered
-        })
-    }
 }

@@ -2,154 +2,52 @@
 //!
 //! Each test fails if its rule is broken; `docs/safety.md` lists them.
 
-use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::delegate::delegate;
+use crate::support::assert_contains;
+use crate::support::delayed_node::settle;
+use crate::support::scripted::{Kind, Scripted};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
-use redsync::inspect::Holder;
-use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, MemoryNode, Node, NodeFault, Place,
-    Released, Succession, Uptime,
-};
-use redsync::{ErrorKind, Guard, LockName, NodeError, Redsync, Token, Wait};
+use redsync::node::{Succession, Uptime};
+use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
+use tokio::sync::Semaphore;
 
+const NANOSECOND: Duration = Duration::from_nanos(1);
 const MILLIS: Duration = Duration::from_millis(1);
 const EXPIRY: Duration = Duration::from_secs(8);
 const DRIFT: Duration = Duration::from_millis(82);
 
-/// A memory node with delays on a driven clock: `going` passes before the node applies a request, `coming`
-/// before the answer arrives.
-#[derive(Debug)]
-struct DelayedNode {
-    node: MemoryNode,
-    clock: DrivenClock,
-    script: Mutex<Script>,
-    uptime: Mutex<Uptime>,
-    extensions: AtomicUsize,
-    releases: AtomicUsize,
-    tokens: Mutex<Vec<String>>,
-    /// Each `acquire` takes one permit before the node applies it.
-    gate: tokio::sync::Semaphore,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Script {
-    before_apply: Duration,
-    before_answer: Duration,
-    fails: bool,
-    hangs: bool,
-}
-
-impl DelayedNode {
-    fn new(clock: &DrivenClock) -> Arc<Self> {
-        Arc::new(Self {
-            node: MemoryNode::with_clock(clock.clone()),
-            clock: clock.clone(),
-            script: Mutex::default(),
-            uptime: Mutex::new(Uptime::Unbroken),
-            extensions: AtomicUsize::new(0),
-            releases: AtomicUsize::new(0),
-            tokens: Mutex::default(),
-            gate: tokio::sync::Semaphore::new(1_000),
-        })
-    }
-
-    fn script(&self, script: Script) {
-        *self.script.lock().unwrap() = script;
-    }
-
-    fn delayed<'a, T: Send + 'a>(&'a self, request: Answer<'a, T>) -> Answer<'a, T> {
-        Box::pin(async move {
-            let script = *self.script.lock().unwrap();
-            self.clock.advance(script.before_apply);
-            if script.hangs {
-                std::future::pending::<()>().await;
-            }
-            if script.fails {
-                return Err(NodeFault::disconnected("the test makes it fail"));
-            }
-            let answer = request.await;
-            self.clock.advance(script.before_answer);
-            answer
-        })
-    }
-
-    fn lease_is_held(&self) -> bool {
-        self.node_holder().is_some()
-    }
-
-    fn node_holder(&self) -> Option<Holder> {
-        let name = LockName::new("name").unwrap();
-        let looking = async { self.node.inspect(&name).await };
-        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(looking).unwrap().holder
-    }
-}
-
-impl fmt::Display for DelayedNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for DelayedNode {
-    delegate!(node: identity, health_warnings, inspect, list, listen);
-
-    fn uptime<'a>(&'a self, _: &'a LockName) -> Answer<'a, Uptime> {
-        Box::pin(std::future::ready(Ok(*self.uptime.lock().unwrap())))
-    }
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.tokens.lock().unwrap().push(claim.token.to_string());
-        Box::pin(async move {
-            self.gate.acquire().await.unwrap().forget();
-            self.delayed(self.node.acquire(claim)).await
-        })
-    }
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        self.extensions.fetch_add(1, Ordering::SeqCst);
-        self.delayed(self.node.extend(claim, if_free))
-    }
-
-    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        self.tokens.lock().unwrap().extend(places.iter().map(|place| place.claim.token.to_string()));
-        Box::pin(async move {
-            self.gate.acquire().await.unwrap().forget();
-            self.delayed(self.node.enter(client, places)).await
-        })
-    }
-
-    fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
-        self.delayed(self.node.yield_lease(client, place))
-    }
-
-    fn release<'a>(
-        &'a self,
-        name: &'a LockName,
-        token: &'a Token,
-        succession: Succession,
-    ) -> Answer<'a, Released> {
-        self.releases.fetch_add(1, Ordering::SeqCst);
-        self.delayed(self.node.release(name, token, succession))
-    }
-}
-
-fn over(nodes: usize) -> (DrivenClock, Vec<Arc<DelayedNode>>, Redsync) {
+fn over(nodes: usize) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let clock = DrivenClock::new();
     clock.advance(1000 * MILLIS);
-    let nodes: Vec<Arc<DelayedNode>> = (0..nodes).map(|_| DelayedNode::new(&clock)).collect();
+    let nodes: Vec<Scripted> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
     let redsync = Redsync::builder().clock(clock.clone()).nodes(nodes.clone()).build().unwrap();
     (clock, nodes, redsync)
 }
 
-/// Lets background tasks run until they wait. The clock does not advance.
-async fn settle() {
-    for _ in 0..100 {
-        tokio::task::yield_now().await;
-    }
+/// Advances the clock by `going` before `node` applies a request, and by `coming` before its answer arrives.
+fn delay(node: &Scripted, clock: &DrivenClock, going: Duration, coming: Duration) {
+    let clock = clock.clone();
+    node.on(Kind::ALL, move |_, apply| {
+        let clock = clock.clone();
+        async move {
+            clock.advance(going);
+            let applied = apply.await;
+            clock.advance(coming);
+            applied
+        }
+    });
+}
+
+/// Makes each request for a lock take a permit before `node` applies it.
+fn gate(node: &Scripted) -> Arc<Semaphore> {
+    let gate = Arc::new(Semaphore::new(0));
+    let permits = Arc::clone(&gate);
+    node.applies_after(Kind::LOCK, move || Arc::clone(&permits).acquire_owned());
+    gate
 }
 
 // Protocol §2.
@@ -190,7 +88,7 @@ fn the_clock_counts_suspended_time() {
 async fn validity_counts_from_before_the_first_byte() {
     let (clock, nodes, redsync) = over(1);
     let sent = clock.now();
-    nodes[0].script(Script { before_apply: 30 * MILLIS, before_answer: 50 * MILLIS, ..Script::default() });
+    delay(&nodes[0], &clock, 30 * MILLIS, 50 * MILLIS);
 
     let guard = redsync.mutex("name").lock().await.unwrap();
 
@@ -208,9 +106,9 @@ async fn validity_counts_from_before_the_first_byte() {
 
 #[tokio::test]
 async fn the_client_releases_a_majority_that_granted_too_late() {
-    let (_, nodes, redsync) = over(1);
+    let (clock, nodes, redsync) = over(1);
     let mutex = redsync.mutex("name").expiry(100 * MILLIS).wait(Wait::tries(1));
-    nodes[0].script(Script { before_apply: Duration::ZERO, before_answer: 98 * MILLIS, ..Script::default() });
+    delay(&nodes[0], &clock, Duration::ZERO, 98 * MILLIS);
 
     let error = mutex.lock().await.unwrap_err();
 
@@ -225,7 +123,7 @@ async fn a_lock_needs_a_majority_of_leases() {
     for (nodes_in_all, blocked) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
         let (_, nodes, redsync) = over(nodes_in_all);
         for node in &nodes[..blocked] {
-            node.script(Script { fails: true, ..Script::default() });
+            node.disconnects(Kind::ALL);
         }
         assert!(redsync.mutex("name").try_lock().await.is_err(), "{blocked} of {nodes_in_all} failed");
     }
@@ -239,14 +137,14 @@ async fn valid_until_is_the_mth_largest_lease_end() {
 
     // Two nodes fail to extend, so two of three leases keep their end.
     clock.advance(1000 * MILLIS);
-    nodes[0].script(Script { fails: true, ..Script::default() });
-    nodes[1].script(Script { fails: true, ..Script::default() });
+    nodes[0].disconnects(Kind::ALL);
+    nodes[1].disconnects(Kind::ALL);
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::NoQuorum);
     settle().await;
     assert_eq!(guard.valid_until(), first);
 
     // Now two of three leases last longer.
-    nodes[1].script(Script::default());
+    nodes[1].answers(Kind::ALL);
     guard.extend().await.unwrap();
     assert_eq!(guard.valid_until(), clock.now() + EXPIRY - DRIFT);
 }
@@ -254,7 +152,7 @@ async fn valid_until_is_the_mth_largest_lease_end() {
 #[tokio::test]
 async fn a_node_that_answered_taken_receives_no_release() {
     let (_, nodes, redsync) = over(3);
-    let other = Redsync::new(nodes[0].node.clone()).unwrap();
+    let other = Redsync::new(nodes[0].direct.clone()).unwrap();
     let lease = other.mutex("name").lock().await.unwrap().into_lease();
 
     let guard = redsync.mutex("name").lock().await.unwrap();
@@ -262,7 +160,7 @@ async fn a_node_that_answered_taken_receives_no_release() {
     guard.unlock().await.unwrap();
     settle().await;
 
-    let releases: Vec<usize> = nodes.iter().map(|node| node.releases.load(Ordering::SeqCst)).collect();
+    let releases: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Release)).collect();
     assert_eq!(releases, [0, 1, 1]);
     other.mutex("name").release(&lease).await.expect("the other client's lease is unchanged");
 }
@@ -279,7 +177,7 @@ async fn a_node_that_confirmed_a_release_receives_no_other() {
         clock.advance(100 * MILLIS);
         settle().await;
     }
-    let releases: Vec<usize> = nodes.iter().map(|node| node.releases.load(Ordering::SeqCst)).collect();
+    let releases: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Release)).collect();
     assert_eq!(releases, [1, 1, 1]);
 }
 
@@ -287,35 +185,31 @@ async fn a_node_that_confirmed_a_release_receives_no_other() {
 async fn a_refused_attempt_releases_every_lease() {
     let (_, nodes, redsync) = over(3);
     for node in &nodes[..2] {
-        let other = Redsync::new(node.node.clone()).unwrap();
+        let other = Redsync::new(node.direct.clone()).unwrap();
         let _lease = other.mutex("name").lock().await.unwrap().into_lease();
     }
 
     assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
     settle().await;
 
-    let node = Arc::clone(&nodes[2]);
-    let held = std::thread::spawn(move || node.lease_is_held()).join().unwrap();
-    assert!(!held, "the client must release the third node's lease");
+    assert!(is_free(&nodes[2]).await, "the client must release the third node's lease");
 }
 
 #[tokio::test]
 async fn the_client_releases_a_lease_granted_after_the_release() {
     let (clock, nodes, redsync) = over(3);
     let slow = &nodes[2];
-    slow.gate.forget_permits(1_000);
+    let gate = gate(slow);
     let guard = redsync.mutex("name").lock().await.unwrap();
     guard.unlock().await.unwrap();
     clock.advance(5 * MILLIS);
     settle().await;
-    assert_eq!(slow.releases.load(Ordering::SeqCst), 1, "the node received one release before it granted");
+    assert_eq!(slow.count(Kind::Release), 1, "the node received one release before it granted");
 
-    slow.gate.add_permits(1);
+    gate.add_permits(1);
     settle().await;
 
-    let node = Arc::clone(slow);
-    let held = std::thread::spawn(move || node.lease_is_held()).join().unwrap();
-    assert!(!held, "the client must release the late lease");
+    assert!(is_free(slow).await, "the client must release the late lease");
 }
 
 #[tokio::test]
@@ -323,16 +217,16 @@ async fn a_failed_extension_releases_nothing() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
     for node in &nodes[..2] {
-        node.script(Script { fails: true, ..Script::default() });
+        node.disconnects(Kind::ALL);
     }
 
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::NoQuorum);
     settle().await;
 
     assert!(guard.is_valid());
-    assert!(nodes.iter().all(|node| node.releases.load(Ordering::SeqCst) == 0));
+    assert!(nodes.iter().all(|node| node.count(Kind::Release) == 0));
     for node in &nodes[..2] {
-        node.script(Script::default());
+        node.answers(Kind::ALL);
     }
     guard.extend().await.expect("the second extension succeeds");
 }
@@ -349,7 +243,7 @@ async fn every_try_draws_a_new_token() {
     }
 
     assert!(trying.await.unwrap().is_err());
-    let mut tokens = nodes[0].tokens.lock().unwrap().clone();
+    let mut tokens: Vec<_> = nodes[0].requests(Kind::LOCK).into_iter().map(|asked| asked.token).collect();
     assert_eq!(tokens.len(), 4);
     tokens.sort_unstable();
     tokens.dedup();
@@ -365,7 +259,7 @@ async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
     let guard = redsync.mutex("name").lock().await.unwrap();
     clock.advance(EXPIRY - DRIFT - MILLIS);
     // The guard is valid when the request is sent, and expired when the answer arrives.
-    nodes[0].script(Script { before_apply: Duration::ZERO, before_answer: 2 * MILLIS, ..Script::default() });
+    delay(&nodes[0], &clock, Duration::ZERO, 2 * MILLIS);
 
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::Lost);
 
@@ -377,7 +271,7 @@ async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
 async fn the_clock_reports_a_loss_while_no_node_answers() {
     let (clock, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
-    nodes.iter().for_each(|node| node.script(Script { hangs: true, ..Script::default() }));
+    nodes.iter().for_each(|node| node.hangs(Kind::ALL));
     let lost = tokio::spawn(guard.lost());
     // In steps, so that renewals start and hang.
     while guard.remaining() > MILLIS {
@@ -385,7 +279,7 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
         settle().await;
     }
     assert!(!lost.is_finished(), "the signal completed early");
-    assert!(nodes.iter().all(|node| node.extensions.load(Ordering::SeqCst) > 1), "the client tried to renew");
+    assert!(nodes.iter().all(|node| node.count(Kind::Extend) > 1), "the client tried to renew");
 
     clock.advance(guard.remaining());
     settle().await;
@@ -398,18 +292,18 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
 async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
     let (clock, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
-    nodes.iter().for_each(|node| node.script(Script { fails: true, ..Script::default() }));
+    nodes.iter().for_each(|node| node.disconnects(Kind::ALL));
     clock.advance(EXPIRY - DRIFT);
     settle().await;
-    nodes.iter().for_each(|node| node.script(Script::default()));
-    let asked: Vec<usize> = nodes.iter().map(|node| node.extensions.load(Ordering::SeqCst)).collect();
+    nodes.iter().for_each(|node| node.answers(Kind::ALL));
+    let asked: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Extend)).collect();
 
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::Lost);
     clock.advance(EXPIRY);
     settle().await;
 
     assert!(!guard.is_valid());
-    let asked_since: Vec<usize> = nodes.iter().map(|node| node.extensions.load(Ordering::SeqCst)).collect();
+    let asked_since: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Extend)).collect();
     assert_eq!(asked, asked_since, "no node was asked");
 }
 
@@ -417,11 +311,14 @@ async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
 async fn a_guard_that_expired_during_a_suspend_is_not_renewed() {
     let (clock, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
+    let lost = tokio::spawn(guard.lost());
+    settle().await;
     // Renewal and loss are due at the same moment, as after a suspend.
     clock.advance(EXPIRY - DRIFT);
     settle().await;
 
-    assert!(nodes.iter().all(|node| node.extensions.load(Ordering::SeqCst) == 0));
+    assert!(nodes.iter().all(|node| node.count(Kind::Extend) == 0));
+    assert!(lost.is_finished());
     assert!(!guard.is_valid());
 }
 
@@ -463,7 +360,7 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     for node in &nodes[..2] {
-        node.node.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
+        node.direct.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
     }
 
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::AlreadyExpired);
@@ -472,7 +369,7 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
     assert!(!guard.is_valid());
     for node in &nodes[..2] {
         assert_eq!(
-            node.node.inspect(guard.name()).await.unwrap().holder,
+            node.direct.inspect(guard.name()).await.unwrap().holder,
             None,
             "the client must not retake the lease"
         );
@@ -483,12 +380,12 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
 async fn a_guard_retakes_a_lease_while_a_majority_is_valid() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
-    nodes[2].node.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
+    nodes[2].direct.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
 
     guard.extend().await.unwrap();
     settle().await;
 
-    assert!(nodes[2].node.inspect(guard.name()).await.unwrap().holder.is_some());
+    assert!(nodes[2].direct.inspect(guard.name()).await.unwrap().holder.is_some());
 }
 
 #[tokio::test]
@@ -541,13 +438,13 @@ async fn the_signal_of_a_guard_converted_in_time_reports_a_release_even_if_polle
 #[tokio::test]
 async fn the_client_releases_a_lock_granted_after_a_shutdown() {
     let (_, nodes, redsync) = over(1);
-    nodes[0].gate.forget_permits(1_000);
+    let gate = gate(&nodes[0]);
     let mutex = redsync.mutex("name");
     let locking = tokio::spawn(async move { mutex.lock().await });
     settle().await;
 
     redsync.shutdown().await;
-    nodes[0].gate.add_permits(1);
+    gate.add_permits(1);
     let locked = locking.await.unwrap();
     settle().await;
 
@@ -555,45 +452,71 @@ async fn the_client_releases_a_lock_granted_after_a_shutdown() {
     assert!(is_free(&nodes[0]).await, "the client must release the lease");
 }
 
-async fn is_free(node: &DelayedNode) -> bool {
-    let look = node.node.inspect(&LockName::new("name").unwrap()).await.unwrap();
+async fn is_free(node: &Scripted) -> bool {
+    let look = node.direct.inspect(&LockName::new("name").unwrap()).await.unwrap();
     look.holder.is_none() && look.waiting == 0
 }
 
 // Protocol §10.
 
 /// Three nodes, two of them with this `uptime`, and a client with the restart guard on.
-fn restarted(uptime: Uptime) -> (DrivenClock, Vec<Arc<DelayedNode>>, Redsync) {
+fn restarted(uptime: Uptime) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let (clock, nodes, redsync) = over(3);
-    nodes[..2].iter().for_each(|node| *node.uptime.lock().unwrap() = uptime);
+    nodes[..2].iter().for_each(|node| node.reports_uptime(move || ready(Ok(uptime))));
     (clock, nodes, redsync)
+}
+
+/// Returns for how long each withheld vote does not count.
+fn withheld(error: &Error) -> Vec<Option<Duration>> {
+    let waits = error.nodes().iter().filter_map(|node| match node {
+        NodeError::Withheld { wait, .. } => Some(*wait),
+        _ => None,
+    });
+    waits.collect()
 }
 
 #[tokio::test]
 async fn a_restarted_node_votes_after_expiry_plus_drift() {
-    let (_, _, redsync) = restarted(Uptime::AtLeast(EXPIRY + DRIFT - Duration::from_nanos(1)));
+    let (_, _, redsync) = restarted(Uptime::AtLeast(EXPIRY + DRIFT - NANOSECOND));
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
-    let withheld = |error: &&NodeError| matches!(error, NodeError::Withheld { .. });
-    assert_eq!(error.nodes().iter().filter(withheld).count(), 2, "{error}");
+    assert_eq!(withheld(&error), [Some(NANOSECOND); 2], "{error}");
 
     let (_, _, redsync) = restarted(Uptime::AtLeast(EXPIRY + DRIFT));
-    assert!(redsync.mutex("name").try_lock().await.unwrap().is_some());
+    assert!(redsync.mutex("name").try_lock().await.unwrap().expect("the lock is free").is_valid());
+}
+
+#[tokio::test]
+async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
+    let (_, _, redsync) = restarted(Uptime::AtLeast(1_000 * MILLIS));
+
+    let error = redsync.mutex("name").expiry(10_000 * MILLIS).drift_factor(0.5).try_lock().await.unwrap_err();
+
+    assert_eq!(withheld(&error), [Some((10_000 + 5_000 + 2 - 1_000) * MILLIS); 2], "{error}");
 }
 
 #[tokio::test]
 async fn a_node_without_an_uptime_does_not_vote() {
-    let (_, _, redsync) = restarted(Uptime::Unknown);
-    assert!(redsync.mutex("name").try_lock().await.is_err());
+    let (clock, _, redsync) = restarted(Uptime::Unknown);
+    clock.advance(1_000 * EXPIRY);
+
+    let error = redsync.mutex("name").try_lock().await.unwrap_err();
+
+    assert_eq!(withheld(&error), [None; 2], "{error}");
+    assert_contains(&error.to_string(), &["does not report its uptime"]);
     assert!(redsync.mutex("name").restart_guard(false).try_lock().await.unwrap().is_some());
 }
 
 #[tokio::test]
 async fn an_attempt_from_the_quarantine_does_not_count_the_vote() {
+    let (clock, nodes, redsync) = over(1);
+    nodes[0].restart();
     // The quarantine is over when the answer arrives, but not when the request is sent.
-    let (_, nodes, redsync) = restarted(Uptime::AtLeast(EXPIRY + DRIFT));
-    nodes.iter().for_each(|node| node.script(Script { before_answer: MILLIS, ..Script::default() }));
+    clock.advance(EXPIRY + DRIFT - NANOSECOND);
+    delay(&nodes[0], &clock, Duration::ZERO, 20 * MILLIS);
 
-    assert!(redsync.mutex("name").try_lock().await.is_err());
+    let error = redsync.mutex("name").restart_guard(true).try_lock().await.unwrap_err();
+
+    assert_eq!(withheld(&error), [Some(Duration::ZERO)], "{error}");
 }
 
 #[tokio::test]
@@ -612,7 +535,7 @@ async fn the_client_releases_the_lease_of_a_withheld_vote() {
 async fn restarted_nodes_extend_a_valid_guard() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
-    nodes.iter().for_each(|node| *node.uptime.lock().unwrap() = Uptime::AtLeast(Duration::ZERO));
+    nodes.iter().for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
 
     guard.extend().await.expect("the leases are still valid");
 }
@@ -620,7 +543,7 @@ async fn restarted_nodes_extend_a_valid_guard() {
 #[tokio::test]
 async fn a_polling_caller_gives_up_on_nodes_that_never_vote() {
     let (clock, nodes, redsync) = over(3);
-    nodes.iter().for_each(|node| *node.uptime.lock().unwrap() = Uptime::AtLeast(Duration::ZERO));
+    nodes.iter().for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
     let mutex = redsync.mutex("name").wait(Wait::tries(2));
     let locking = tokio::spawn(async move { mutex.lock().await });
 

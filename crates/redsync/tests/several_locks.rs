@@ -1,24 +1,20 @@
 //! Several locks at once: all or none, without deadlocks.
 
 use std::env;
-use std::fmt;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::delegate::delegate;
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::seed::seed;
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use redsync::clock::{Clock, DrivenClock};
-use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, MemoryNode, Node, Place, Released,
-    Succession,
-};
-use redsync::{ErrorKind, Guards, LockAll, LockName, LockOptions, Redsync, Token, Wait};
+use redsync::node::MemoryNode;
+use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
 use redsync_testkit::{Client, RedisServer, servers, wait_until};
 use tokio::task::yield_now;
 
@@ -120,7 +116,7 @@ async fn free_locks_take_one_round_trip() {
         assert_eq!(far.clock.now(), began + ROUND_TRIP);
         let names: Vec<&str> = guards.iter().map(|guard| guard.name().as_str()).collect();
         assert_eq!(names, ["a", "b", "c"]);
-        assert_eq!((far.times_of("").len(), far.times_of("acquire").len()), (3 * nodes, 3 * nodes));
+        assert_eq!((far.times_of("").len(), far.times_of("Acquire").len()), (3 * nodes, 3 * nodes));
 
         far.run_to_end(async move { guards.unlock().await.unwrap() }).await;
         assert_eq!(far.clock.now(), began + ROUND_TRIP * 2);
@@ -132,12 +128,12 @@ async fn all_locks_are_renewed_together() {
     let far = Far::new(1);
     let guards = far.run_to_end(all(far.redsync.lock_all(["a", "b", "c"]))).await;
 
-    while far.times_of("extend").len() < 30 {
+    while far.times_of("Extend").len() < 30 {
         far.step().await;
     }
 
     assert!(guards.is_valid());
-    let times = far.times_of("extend");
+    let times = far.times_of("Extend");
     assert!(times.chunks_exact(3).all(|batch| batch[0] == batch[2]), "{times:?}");
 }
 
@@ -154,8 +150,8 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
         while far.clock.now() < end {
             far.step().await;
         }
-        assert_eq!(far.times_of("acquire a").len(), 1);
-        assert_eq!(far.times_of("enter a").len(), 0, "the first lock was never lost");
+        assert_eq!(far.times_of("Acquire a").len(), 1);
+        assert_eq!(far.times_of("Enter a").len(), 0, "the first lock was never lost");
 
         drop(taken);
         let guards = far.run_to_end(async { waiting.await.unwrap() }).await;
@@ -342,29 +338,26 @@ const ROUND_TRIP: Duration = Duration::from_millis(10);
 struct Far {
     clock: DrivenClock,
     redsync: Redsync,
-    log: Log,
+    nodes: Vec<Scripted>,
 }
-
-/// The request that the client sent to the nodes, and when it sent it.
-type Log = Arc<Mutex<Vec<(String, redsync::clock::Instant)>>>;
 
 impl Far {
     fn new(nodes: usize) -> Self {
-        let (clock, log) = (DrivenClock::new(), Log::default());
-        let distant = |_| Distant {
-            node: MemoryNode::with_clock(clock.clone()),
-            clock: clock.clone(),
-            log: Arc::clone(&log),
-        };
-        let nodes: Vec<Distant> = (0..nodes).map(distant).collect();
+        let clock = DrivenClock::new();
+        let nodes: Vec<_> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
+        for node in &nodes {
+            let clock = clock.clone();
+            node.applies_after(Kind::ALL, move || clock.sleep_until(clock.now() + ROUND_TRIP));
+        }
         let builder = Redsync::builder().clock(clock.clone()).restart_guard(false);
-        Self { redsync: builder.nodes(nodes).build().unwrap(), clock, log }
+        Self { redsync: builder.nodes(nodes.clone()).build().unwrap(), clock, nodes }
     }
 
-    /// The times of all requests whose description begins with `what`.
+    /// The times of all requests whose kind and name begin with `what`, node by node.
     fn times_of(&self, what: &str) -> Vec<redsync::clock::Instant> {
-        let log = self.log.lock().unwrap();
-        log.iter().filter(|(asked, _)| asked.starts_with(what)).map(|(_, at)| *at).collect()
+        let requests = self.nodes.iter().flat_map(|node| node.requests(Kind::ALL));
+        let matching = requests.filter(|asked| format!("{:?} {}", asked.kind, asked.name).starts_with(what));
+        matching.map(|asked| asked.sent).collect()
     }
 
     /// Runs `work` in a task, and advances the clock from sleeper to sleeper until its end.
@@ -391,60 +384,5 @@ impl Far {
         for _ in 0..50 {
             yield_now().await;
         }
-    }
-}
-
-/// A node that answers after [`ROUND_TRIP`].
-#[derive(Debug)]
-struct Distant {
-    node: MemoryNode,
-    clock: DrivenClock,
-    log: Log,
-}
-
-impl Distant {
-    fn answer<'a, T: Send + 'a>(
-        &'a self,
-        what: &str,
-        name: &LockName,
-        answer: Answer<'a, T>,
-    ) -> Answer<'a, T> {
-        let now = self.clock.now();
-        self.log.lock().unwrap().push((format!("{what} {name}"), now));
-        Box::pin(async move {
-            self.clock.sleep_until(now + ROUND_TRIP).await;
-            answer.await
-        })
-    }
-}
-
-impl fmt::Display for Distant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for Distant {
-    delegate!(node: identity, uptime, health_warnings, yield_lease, inspect, list, listen);
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.answer("acquire", &claim.name, self.node.acquire(claim))
-    }
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        self.answer("extend", &claim.name, self.node.extend(claim, if_free))
-    }
-
-    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        self.answer("enter", &places[0].claim.name, self.node.enter(client, places))
-    }
-
-    fn release<'a>(
-        &'a self,
-        name: &'a LockName,
-        token: &'a Token,
-        succession: Succession,
-    ) -> Answer<'a, Released> {
-        self.answer("release", name, self.node.release(name, token, succession))
     }
 }

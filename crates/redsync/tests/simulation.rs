@@ -126,7 +126,11 @@ impl World {
             false => 0,
         };
         let builder = Redsync::builder().clock(WrongClock { clock: self.clock.clone(), by_micros });
-        Client { number, redsync: builder.nodes(routes.clone()).build().unwrap(), routes }
+        Client {
+            number,
+            redsync: builder.nodes(routes.iter().map(Route::node).collect::<Vec<_>>()).build().unwrap(),
+            routes,
+        }
     }
 
     fn note(&self, text: impl std::fmt::Display) {

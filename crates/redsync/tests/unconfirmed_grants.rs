@@ -1,56 +1,17 @@
 //! Pushed grants of restarted nodes. They do not count until the node's uptime exceeds the expiry plus drift.
 
-use std::fmt;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::delegate::delegate;
+use crate::support::delayed_node::settle;
+use crate::support::scripted::Scripted;
 use redsync::clock::{Clock, DrivenClock, Instant};
-use redsync::node::{Answer, MemoryNode, Node, Uptime};
-use redsync::{Guard, LockName, Redsync};
-use tokio::task::{JoinHandle, yield_now};
+use redsync::node::Node;
+use redsync::{Guard, Redsync};
+use tokio::task::JoinHandle;
 
 const EXPIRY: Duration = Duration::from_secs(8);
 /// The expiry plus the drift allowance.
 const QUARANTINE: Duration = Duration::from_millis(8_082);
-
-/// A memory node with a settable start time.
-#[derive(Debug)]
-struct NodeWithStartTime {
-    node: MemoryNode,
-    clock: DrivenClock,
-    up_since: Mutex<Option<Instant>>,
-}
-
-impl NodeWithStartTime {
-    /// Sets the node's start time to now.
-    fn restart(&self) {
-        *self.up_since.lock().unwrap() = Some(self.clock.now());
-    }
-}
-
-impl Node for NodeWithStartTime {
-    delegate!(node: identity, health_warnings, acquire, extend, enter, yield_lease, release, inspect, list, listen);
-
-    fn uptime<'a>(&'a self, _: &'a LockName) -> Answer<'a, Uptime> {
-        let up_since = *self.up_since.lock().unwrap();
-        let uptime = up_since.map(|since| Uptime::AtLeast(self.clock.now().saturating_since(since)));
-        Box::pin(std::future::ready(Ok(uptime.unwrap_or(Uptime::Unbroken))))
-    }
-}
-
-impl fmt::Display for NodeWithStartTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-/// Lets all other tasks run until they wait. The driven clock does not advance.
-async fn settle() {
-    for _ in 0..50 {
-        yield_now().await;
-    }
-}
 
 /// The token of the waiter's guard, if that guard is valid.
 type Held = Option<String>;
@@ -64,12 +25,7 @@ async fn handed_over(
 ) -> (DrivenClock, JoinHandle<Held>, Instant, String) {
     let clock = DrivenClock::new();
     clock.advance(Duration::from_secs(100));
-    let nodes: Vec<Arc<NodeWithStartTime>> = (0..3)
-        .map(|_| {
-            let node = MemoryNode::with_clock(clock.clone());
-            Arc::new(NodeWithStartTime { node, clock: clock.clone(), up_since: Mutex::default() })
-        })
-        .collect();
+    let nodes = [0; 3].map(|_| Scripted::with_clock(clock.clone()));
     let redsync = || {
         let builder = Redsync::builder().clock(clock.clone()).restart_guard(true);
         builder.nodes(nodes.clone()).build().unwrap()
@@ -85,7 +41,7 @@ async fn handed_over(
         }
     });
     settle().await;
-    nodes[..restarted].iter().for_each(|node| node.restart());
+    nodes[..restarted].iter().for_each(Scripted::restart);
     let at = clock.now();
     while clock.now() < at + before {
         let next = clock.next_wake().map_or(at + before, |next| next.min(at + before));

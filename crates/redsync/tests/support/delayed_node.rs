@@ -1,26 +1,21 @@
 //! A memory node with delayed messages: the test decides when the node applies requests and when pushes
 //! arrive.
 
-use std::fmt;
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, IntoNodes, Listener, MemoryNode,
-    Node, NodeFault, Place, Released, Succession,
-};
+use redsync::node::{Grant, IntoNodes, Listener, Node, NodeFault, Place};
 use redsync::{LockName, Redsync, Token};
 use tokio::sync::oneshot;
 
-use super::delegate::delegate;
+use super::scripted::{Apply, Kind, Scripted};
 use crate::support::DEADLINE;
 
 /// A memory node behind a network that can hold messages back.
-#[derive(Debug)]
 pub(crate) struct DelayedNode {
-    node: MemoryNode,
-    state: Mutex<State>,
+    node: Scripted,
+    state: Arc<Mutex<State>>,
 }
 
 /// What happens to requests of one kind.
@@ -35,7 +30,7 @@ pub(crate) enum Delivery {
     Lost,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     enters: Delivery,
     yields: Delivery,
@@ -45,30 +40,37 @@ struct State {
     /// Releases in flight.
     releasing: Vec<oneshot::Sender<()>>,
     listeners: Vec<Arc<PushRelay>>,
-    /// All places, yields and releases requested so far.
-    entered: Vec<Place>,
-    yielded: Vec<Place>,
-    released: Vec<Token>,
 }
 
 /// A request in flight.
-#[derive(Debug)]
 struct HeldBack {
-    client: ClientId,
-    places: Vec<Place>,
-    is_yield: bool,
-    answer: oneshot::Sender<Result<Entered, NodeFault>>,
+    apply: Apply,
+    answer: oneshot::Sender<Result<(), NodeFault>>,
 }
 
 impl DelayedNode {
     /// Returns an empty node without delays.
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { node: MemoryNode::new(), state: Mutex::default() })
+        let (node, state) = (Scripted::new(), Arc::<Mutex<State>>::default());
+        let (asking, pushing) = (Arc::clone(&state), Arc::clone(&state));
+        node.on(Kind::ALL, move |request, apply| asking.lock().unwrap().send(request.kind, apply));
+        node.pushes_to(move |listener| {
+            let mut state = pushing.lock().unwrap();
+            let relay = Arc::new(PushRelay { listener, held_back: Mutex::new((state.is_down, Vec::new())) });
+            state.listeners.push(Arc::clone(&relay));
+            Arc::<PushRelay>::downgrade(&relay)
+        });
+        Arc::new(Self { node, state })
+    }
+
+    /// Returns the node behind the network.
+    pub(crate) fn delayed(&self) -> Scripted {
+        self.node.clone()
     }
 
     /// Returns the node itself, for clients without delays.
     pub(crate) fn direct(&self) -> Arc<dyn Node> {
-        Arc::new(self.node.clone())
+        Arc::clone(&self.node.direct)
     }
 
     pub(crate) fn enters(&self, delivery: Delivery) {
@@ -103,11 +105,8 @@ impl DelayedNode {
     /// Applies all delayed requests. Answers them if `is_answered`.
     pub(crate) async fn deliver(&self, is_answered: bool) {
         let held_back = std::mem::take(&mut self.state().held_back);
-        for HeldBack { client, places, is_yield, answer } in held_back {
-            let applied = match is_yield {
-                true => self.node.yield_lease(&client, &places[0]).await,
-                false => self.node.enter(&client, &places).await,
-            };
+        for HeldBack { apply, answer } in held_back {
+            let applied = apply.await;
             if is_answered {
                 // The caller may have dropped its request.
                 let _ = answer.send(applied);
@@ -149,17 +148,17 @@ impl DelayedNode {
 
     /// Returns all requested places in order.
     pub(crate) fn entered(&self) -> Vec<Place> {
-        self.state().entered.clone()
+        self.node.requests(&[Kind::Enter]).into_iter().flat_map(|request| request.places).collect()
     }
 
     /// Returns the places of all yields in order.
     pub(crate) fn yielded(&self) -> Vec<Place> {
-        self.state().yielded.clone()
+        self.node.requests(&[Kind::Yield]).into_iter().flat_map(|request| request.places).collect()
     }
 
     /// Returns the tokens of all releases in order.
     pub(crate) fn released(&self) -> Vec<Token> {
-        self.state().released.clone()
+        self.node.requests(&[Kind::Release]).into_iter().map(|request| request.token).collect()
     }
 
     /// Returns the number of waiters for `name`.
@@ -172,112 +171,43 @@ impl DelayedNode {
         self.node.inspect(&LockName::new(name).unwrap()).await.unwrap().holder.is_some()
     }
 
-    /// Passes a request on, or fails it if the node is down.
-    fn unless_down<'a, T: Send + 'a>(&'a self, request: Answer<'a, T>) -> Answer<'a, T> {
-        match self.state().is_down {
-            true => Box::pin(async { Err(NodeFault::unreachable("the test makes it fail")) }),
-            false => request,
-        }
-    }
-
-    async fn ask(
-        &self,
-        delivery: Delivery,
-        client: &ClientId,
-        places: &[Place],
-        is_yield: bool,
-    ) -> Result<Entered, NodeFault> {
-        let is_down = self.state().is_down;
-        match delivery {
-            _ if is_down => Err(NodeFault::unreachable("the test makes it fail")),
-            Delivery::Normal if is_yield => self.node.yield_lease(client, &places[0]).await,
-            Delivery::Normal => self.node.enter(client, places).await,
-            Delivery::Lost => Err(NodeFault::disconnected("the test makes it fail")),
-            Delivery::Delayed => {
-                let (answer, answered) = oneshot::channel();
-                let (client, places) = (client.clone(), places.to_vec());
-                self.state().held_back.push(HeldBack { client, places, is_yield, answer });
-                match answered.await {
-                    Ok(answer) => answer,
-                    Err(_) => pending().await,
-                }
-            }
-        }
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 }
 
-impl fmt::Display for DelayedNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for DelayedNode {
-    delegate!(node: identity, uptime, health_warnings, inspect, list);
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.unless_down(self.node.acquire(claim))
-    }
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        self.unless_down(self.node.extend(claim, if_free))
-    }
-
-    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        let delivery = {
-            let mut state = self.state();
-            state.entered.extend_from_slice(places);
-            state.enters
-        };
-        Box::pin(self.ask(delivery, client, places, false))
-    }
-
-    fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
-        let delivery = {
-            let mut state = self.state();
-            state.yielded.push(place.clone());
-            state.yields
-        };
-        Box::pin(self.ask(delivery, client, std::slice::from_ref(place), true))
-    }
-
-    fn release<'a>(
-        &'a self,
-        name: &'a LockName,
-        token: &'a Token,
-        succession: Succession,
-    ) -> Answer<'a, Released> {
-        let delivery = {
-            let mut state = self.state();
-            state.released.push(token.clone());
-            state.releases
+impl State {
+    fn send(&mut self, kind: Kind, apply: Apply) -> Apply {
+        let delivery = match kind {
+            Kind::Enter => self.enters,
+            Kind::Yield => self.yields,
+            Kind::Release => self.releases,
+            Kind::Acquire | Kind::Extend => Delivery::Normal,
         };
         let lost = || NodeFault::disconnected("the test makes it fail");
-        let request = self.unless_down(self.node.release(name, token, succession));
         match delivery {
-            Delivery::Normal => request,
+            _ if self.is_down => Box::pin(async { Err(NodeFault::unreachable("the test makes it fail")) }),
+            Delivery::Normal => apply,
             Delivery::Lost => Box::pin(async move { Err(lost()) }),
-            Delivery::Delayed => {
+            Delivery::Delayed if kind == Kind::Release => {
                 let (release, released) = oneshot::channel();
-                self.state().releasing.push(release);
+                self.releasing.push(release);
                 Box::pin(async move {
                     released.await.map_err(|_| lost())?;
-                    request.await
+                    apply.await
+                })
+            }
+            Delivery::Delayed => {
+                let (answer, answered) = oneshot::channel();
+                self.held_back.push(HeldBack { apply, answer });
+                Box::pin(async {
+                    match answered.await {
+                        Ok(answer) => answer,
+                        Err(_) => pending().await,
+                    }
                 })
             }
         }
-    }
-
-    fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        let is_holding = self.state().is_down;
-        let relay = Arc::new(PushRelay { listener, held_back: Mutex::new((is_holding, Vec::new())) });
-        let weak_relay: Weak<dyn Listener> = Arc::<PushRelay>::downgrade(&relay);
-        self.state().listeners.push(relay);
-        self.node.listen(client, weak_relay);
     }
 }
 
@@ -319,6 +249,11 @@ impl Listener for PushRelay {
 /// Returns a [`Redsync`] for `nodes`.
 pub(crate) fn over_nodes(nodes: impl IntoNodes) -> Redsync {
     Redsync::builder().restart_guard(false).nodes(nodes).build().expect("at least one node")
+}
+
+/// Returns the nodes behind their networks.
+pub(crate) fn delayed(nodes: &[Arc<DelayedNode>]) -> Vec<Scripted> {
+    nodes.iter().map(|node| node.delayed()).collect()
 }
 
 /// Returns the nodes themselves, for clients without delays.

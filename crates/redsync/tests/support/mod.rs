@@ -2,11 +2,11 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod delayed_node;
-pub(crate) mod delegate;
 pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;
 pub(crate) mod route;
+pub(crate) mod scripted;
 pub(crate) mod seed;
 pub(crate) mod stores;
 pub(crate) mod workers;

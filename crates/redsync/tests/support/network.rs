@@ -1,21 +1,18 @@
 //! A network with delays and breaking connections, between a simulated client and a memory node.
 
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use redsync::LockName;
 use redsync::clock::{Clock, DrivenClock, Instant};
-use redsync::inspect::Search;
-use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listener, Look, MemoryNode, Node,
-    NodeFault, Page, Place, Released, Succession, Uptime,
-};
-use redsync::{LockName, Token};
+use redsync::node::{Grant, Listener, MemoryNode, NodeFault};
 use tokio::sync::oneshot;
+
+use super::scripted::{Apply, Kind, Scripted};
 
 /// The connection of one client to one node. It keeps the order of messages in each direction.
 #[derive(Clone)]
@@ -30,7 +27,6 @@ struct Shared {
     /// Grows each time the connection breaks. Messages of an earlier connection are lost.
     connection: AtomicU64,
     listeners: Mutex<Vec<Listening>>,
-    this: Weak<Shared>,
 }
 
 /// The relay that receives a node's pushes, and the client's listener.
@@ -45,7 +41,7 @@ struct Lanes {
 impl Route {
     /// Connects to `node`. Each message takes up to `longest`.
     pub(crate) fn new(node: &MemoryNode, clock: &DrivenClock, seed: u64, longest: Duration) -> Self {
-        Self(Arc::new_cyclic(|this| Shared {
+        Self(Arc::new(Shared {
             node: node.clone(),
             clock: clock.clone(),
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
@@ -53,8 +49,20 @@ impl Route {
             lanes: Mutex::default(),
             connection: AtomicU64::new(0),
             listeners: Mutex::default(),
-            this: this.clone(),
         }))
+    }
+
+    /// Returns the node as the client reaches it.
+    pub(crate) fn node(&self) -> Scripted {
+        let node = Scripted::around(self.0.node.clone(), self.0.clock.clone());
+        let (asking, pushing) = (Arc::clone(&self.0), Arc::clone(&self.0));
+        node.on(Kind::ALL, move |_, apply| Arc::clone(&asking).ask(apply));
+        node.pushes_to(move |listener| {
+            let relay = Arc::new(Relay { route: Arc::downgrade(&pushing), to: listener.clone() });
+            pushing.listeners.lock().unwrap().push((Arc::clone(&relay), listener));
+            Arc::<Relay>::downgrade(&relay)
+        });
+        node
     }
 
     /// Breaks the connection. All answers in flight are lost. The node still applies half of the requests, up
@@ -108,103 +116,24 @@ impl Shared {
         lanes.to_client
     }
 
-    /// Sends `request` at the first poll. The node applies it even if the caller drops the answer.
-    fn ask<'a, T, F>(&self, request: impl FnOnce(MemoryNode) -> F + Send + 'a) -> Answer<'a, T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, NodeFault>> + Send + 'static,
-    {
-        let shared = self.this.upgrade().expect("the route exists during a request");
-        Box::pin(async move {
-            let (answer, answered) = oneshot::channel();
-            let (at, connection) = (shared.to_node(), shared.connection.load(Ordering::SeqCst));
-            let applied = request(shared.node.clone());
-            tokio::spawn(async move {
-                shared.clock.sleep_until(at).await;
-                let is_lost = || shared.connection.load(Ordering::SeqCst) != connection;
-                if is_lost() && !shared.is_read_late().await {
-                    return;
-                }
-                let applied_answer = applied.await;
-                let at = shared.to_client();
-                shared.clock.sleep_until(at).await;
-                if !is_lost() {
-                    let _ = answer.send(applied_answer);
-                }
-            });
-            answered.await.unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
-        })
-    }
-}
-
-impl Node for Route {
-    fn identity(&self) -> Answer<'_, String> {
-        self.0.node.identity()
-    }
-
-    fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
-        self.0.node.uptime(name)
-    }
-
-    fn health_warnings(&self) -> Answer<'_, Vec<String>> {
-        self.0.node.health_warnings()
-    }
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        let claim = claim.clone();
-        self.0.ask(|node| async move { node.acquire(&claim).await })
-    }
-
-    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        let (client, places) = (client.clone(), places.to_vec());
-        self.0.ask(|node| async move { node.enter(&client, &places).await })
-    }
-
-    fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
-        let (client, place) = (client.clone(), place.clone());
-        self.0.ask(|node| async move { node.yield_lease(&client, &place).await })
-    }
-
-    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        let claim = claim.clone();
-        self.0.ask(move |node| async move { node.extend(&claim, if_free).await })
-    }
-
-    fn release<'a>(
-        &'a self,
-        name: &'a LockName,
-        token: &'a Token,
-        succession: Succession,
-    ) -> Answer<'a, Released> {
-        let (name, token) = (name.clone(), token.clone());
-        self.0.ask(move |node| async move { node.release(&name, &token, succession).await })
-    }
-
-    fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
-        self.0.node.inspect(name)
-    }
-
-    fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {
-        self.0.node.list(search, from)
-    }
-
-    fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        let relay = Arc::new(Relay { route: self.0.this.clone(), to: listener.clone() });
-        let weak: Weak<dyn Listener> = Arc::<Relay>::downgrade(&relay);
-        self.0.node.listen(client, weak);
-        self.0.listeners.lock().unwrap().push((relay, listener));
-    }
-}
-
-impl fmt::Debug for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Route({})", self.0.node)
-    }
-}
-
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.node.fmt(f)
+    /// Sends a request at the first poll. The node applies it even if the caller drops the answer.
+    async fn ask(self: Arc<Self>, apply: Apply) -> Result<(), NodeFault> {
+        let (answer, answered) = oneshot::channel();
+        let (at, connection) = (self.to_node(), self.connection.load(Ordering::SeqCst));
+        tokio::spawn(async move {
+            self.clock.sleep_until(at).await;
+            let is_lost = || self.connection.load(Ordering::SeqCst) != connection;
+            if is_lost() && !self.is_read_late().await {
+                return;
+            }
+            let applied_answer = apply.await;
+            let at = self.to_client();
+            self.clock.sleep_until(at).await;
+            if !is_lost() {
+                let _ = answer.send(applied_answer);
+            }
+        });
+        answered.await.unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
     }
 }
 
