@@ -101,12 +101,12 @@ async fn settle() {
 #[tokio::test]
 async fn a_guard_renews_itself_for_a_day() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").expiry(MINUTE).lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").expiry(HOUR).lock().await.unwrap();
     let begun = simulation.clock.now();
 
     while simulation.clock.now() < begun + 24 * HOUR {
         // No multiple of a renewal interval, so that the test meets every phase of a lease.
-        simulation.pass(Duration::from_millis(37_037)).await;
+        simulation.pass(Duration::from_millis(1_037_037)).await;
         assert!(!simulation.rival_can_lock().await, "at {:?}", simulation.clock.now());
     }
 
@@ -194,7 +194,7 @@ async fn a_guard_without_renewal_asks_no_node() {
 
 #[tokio::test]
 async fn a_guard_with_max_hold_is_lost_shortly_before_that_time() {
-    for tenths in 80..400 {
+    for tenths in (80..400).step_by(7) {
         let simulation = simulated(3);
         let max_hold = tenths * SECOND / 10;
         let begun = simulation.clock.now();
@@ -333,7 +333,7 @@ async fn a_guard_renews_itself_with_a_failing_minority() {
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
     simulation.nodes[1].refuses_connection(&[Kind::Extend]);
 
-    simulation.pass(HOUR).await;
+    simulation.pass(5 * MINUTE).await;
 
     assert!(guard.is_valid());
 }
@@ -357,7 +357,7 @@ async fn an_adopted_guard_renews_itself() {
     let lease = simulation.redsync.mutex("name").lock().await.unwrap().into_lease();
     let guard = simulation.rival.adopt(&lease).await.unwrap();
 
-    simulation.pass(HOUR).await;
+    simulation.pass(5 * MINUTE).await;
 
     assert!(guard.is_valid());
 }

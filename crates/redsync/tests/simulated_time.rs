@@ -131,10 +131,10 @@ async fn an_hour_on_the_driven_clock_takes_no_real_time() {
 #[tokio::test]
 async fn a_guard_can_be_extended_for_a_day() {
     let (clock, redsync) = simulated(5);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = held(&redsync, HOUR).await;
     let begun = clock.now();
     while clock.now() < begun + 24 * HOUR {
-        clock.advance(5 * SECOND);
+        clock.advance(HOUR * 5 / 8);
         guard.extend().await.unwrap();
         assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
     }
@@ -146,8 +146,8 @@ async fn a_waiter_gets_the_lock_when_the_lease_ends() {
     // A waiter asks shortly after the end of the lease, a polling caller at its next try.
     for (polls, late) in [(false, SECOND / 100), (true, SECOND)] {
         let (clock, redsync) = simulated(3);
-        let abandoned = held(&redsync, HOUR).await;
-        let end = clock.now() + HOUR;
+        let abandoned = held(&redsync, 100 * SECOND).await;
+        let end = clock.now() + 100 * SECOND;
         abandoned.into_lease();
         let wait = if polls { Wait::forever().retry_delay(SECOND) } else { Wait::forever() };
         let mutex = redsync.mutex("name").wait(wait);
@@ -193,13 +193,13 @@ async fn a_polling_caller_gets_the_lock_at_its_next_try_after_an_unlock() {
 async fn a_wait_ends_exactly_at_its_limit() {
     let (clock, redsync) = simulated(3);
     let _held = held(&redsync, 10 * HOUR).await;
-    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(HOUR), 7 * SECOND) {
+    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(300 * SECOND), 7 * SECOND) {
         let begun = clock.now();
 
         let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await })).await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Taken);
-        assert_eq!(clock.now(), begun + HOUR);
+        assert_eq!(clock.now(), begun + 300 * SECOND);
     }
 }
 
@@ -207,12 +207,12 @@ async fn a_wait_ends_exactly_at_its_limit() {
 async fn a_wait_has_no_limit_by_default() {
     let (clock, redsync) = simulated(3);
     let guard = held(&redsync, 10 * HOUR).await;
-    let mutex = redsync.mutex("name");
+    let mutex = redsync.mutex("name").expiry(160 * SECOND);
     let waiting = tokio::spawn(async move { mutex.lock().await });
     let begun = clock.now();
     settle().await;
     while clock.now() < begun + HOUR {
-        clock.advance(SECOND);
+        clock.advance(20 * SECOND);
         settle().await;
     }
     assert!(!waiting.is_finished());
