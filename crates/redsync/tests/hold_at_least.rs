@@ -21,8 +21,8 @@ fn held(redsync: &Redsync) -> Mutex {
 async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
-        let guard = held(&first).lock().await.unwrap();
         let began = Instant::now();
+        let guard = held(&first).lock().await.unwrap();
         let waiting =
             tokio::spawn(async move { held(&second).lock().await.map(|guard| (began.elapsed(), guard)) });
         let is_waiting = async || first.inspect("report").await.unwrap().waiting() == 1;

@@ -261,18 +261,25 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
     let taken = ann.mutex("b").lock().await.unwrap();
     let three = || bob.lock_all(["a", "b", "c"]);
     let is_left = || keys_on(&servers).iter().any(|(_, key)| key != "b");
+    // Less than the expiry, so that only a release ends a lease.
+    let soon = Duration::from_secs(5);
+    wait_until("all nodes have the key", DEADLINE, || keys_on(&servers).len() == 3);
 
     assert!(three().try_lock().await.unwrap().is_none());
-    assert!(!is_left(), "{:?}", keys_on(&servers));
+    // The call waits only for a majority of the releases.
+    for name in ["a", "c"] {
+        assert!(servers.iter().filter(|server| server.get(name).is_some()).count() <= 1, "{name} is held");
+    }
+    wait_until("nothing is left", soon, || !is_left());
     for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(Duration::from_millis(100))] {
         let error = three().wait(wait).lock().await.unwrap_err();
         assert_eq!((error.kind(), error.name().unwrap().as_str()), (ErrorKind::Taken, "b"));
-        wait_until("nothing is left", DEADLINE, || !is_left());
+        wait_until("nothing is left", soon, || !is_left());
     }
     let waiting = tokio::spawn(all(three()));
     wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("b") == 1));
     waiting.abort();
-    wait_until("nothing is left", DEADLINE, || !is_left());
+    wait_until("nothing is left", soon, || !is_left());
 
     taken.unlock().await.unwrap();
     three().try_lock().await.unwrap().expect("all are free").unlock().await.unwrap();
