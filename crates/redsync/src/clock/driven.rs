@@ -73,20 +73,15 @@ struct DrivenSleep {
 impl Future for DrivenSleep {
     type Output = ();
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let (deadline, sleeper) = (self.deadline, self.sleeper);
-        let mut state = self.clock.lock();
-        if state.now >= deadline {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self { clock, deadline, sleeper } = self.get_mut();
+        let mut state = clock.lock();
+        if state.now >= *deadline {
             return Poll::Ready(());
         }
-        let waker = context.waker();
-        let (sleeper, former) = match sleeper {
-            Some(sleeper) => (sleeper, state.sleepers.renew(sleeper, waker)),
-            None => (state.sleepers.add(deadline, waker.clone()), None),
-        };
+        let former = state.sleepers.set(sleeper, *deadline, context.waker());
         drop(state);
         drop(former);
-        self.sleeper = Some(sleeper);
         Poll::Pending
     }
 }

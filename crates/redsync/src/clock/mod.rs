@@ -84,15 +84,12 @@ struct Sleeper {
 }
 
 impl Sleepers {
-    fn add(&mut self, deadline: Instant, waker: Waker) -> Sleeper {
-        let sleeper = Sleeper { deadline, number: self.next };
-        self.next += 1;
-        self.wakers.insert(sleeper, waker);
-        sleeper
-    }
-
-    /// Wakes `waker` at the deadline of `sleeper` instead of the former waker. Adds the sleeper again if it was removed.
-    fn renew(&mut self, sleeper: Sleeper, waker: &Waker) -> Option<Waker> {
+    /// Makes `waker` the one that `sleeper` wakes at `deadline`. Adds the sleeper if it is new or was removed.
+    fn set(&mut self, sleeper: &mut Option<Sleeper>, deadline: Instant, waker: &Waker) -> Option<Waker> {
+        let sleeper = *sleeper.get_or_insert_with(|| {
+            self.next += 1;
+            Sleeper { deadline, number: self.next }
+        });
         match self.wakers.get_mut(&sleeper) {
             Some(present) if present.will_wake(waker) => None,
             Some(present) => Some(std::mem::replace(present, waker.clone())),

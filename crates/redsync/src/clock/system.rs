@@ -193,19 +193,12 @@ mod alarm {
             if SystemClock.now() >= deadline {
                 return Poll::Ready(());
             }
-            let waker = context.waker();
-            let former = {
-                let mut state = alarm.state();
-                let (sleeper, former) = match self.sleeper {
-                    Some(sleeper) => (sleeper, state.sleepers.renew(sleeper, waker)),
-                    None => (state.sleepers.add(deadline, waker.clone()), None),
-                };
-                self.sleeper = Some(sleeper);
-                if deadline < state.set_for {
-                    alarm.set(&mut state, deadline);
-                }
-                former
-            };
+            let mut state = alarm.state();
+            let former = state.sleepers.set(&mut self.sleeper, deadline, context.waker());
+            if deadline < state.set_for {
+                alarm.set(&mut state, deadline);
+            }
+            drop(state);
             drop(former);
             Poll::Pending
         }

@@ -15,11 +15,11 @@ use crate::error::Lost;
 
 /// The tasks that wait for one guard's loss.
 #[derive(Debug, Default)]
-pub(crate) struct Signals(Mutex<Listeners>);
+pub(crate) struct Signals(Mutex<Wakers>);
 
 #[derive(Debug, Default)]
-struct Listeners {
-    entered: u64,
+struct Wakers {
+    last_place: u64,
     wakers: Vec<(u64, Waker)>,
 }
 
@@ -36,8 +36,8 @@ impl Signals {
     fn listen(&self, place: Option<u64>, waker: &Waker) -> u64 {
         let mut listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let place = place.unwrap_or_else(|| {
-            listeners.entered += 1;
-            listeners.entered
+            listeners.last_place += 1;
+            listeners.last_place
         });
         let former = match listeners.wakers.iter_mut().find(|(other, _)| *other == place) {
             Some((_, present)) if present.will_wake(waker) => None,

@@ -67,11 +67,8 @@ impl Future for LostSignal {
         while signal.leases.standing() == Standing::Held {
             let look = signal.leases.next_look(clock.now());
             // If the deadline is now later, the old timer is kept, and the deadline checked when it ends.
-            let (_, sleep) = match sleeping {
-                Some((until, _)) if *until <= look => sleeping.as_mut(),
-                _ => Some(sleeping.insert((look, clock.sleep_until(look)))),
-            }
-            .unwrap_or_else(|| unreachable!("it was put there"));
+            sleeping.take_if(|(until, _)| *until > look);
+            let (_, sleep) = sleeping.get_or_insert_with(|| (look, clock.sleep_until(look)));
             if sleep.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
             }
