@@ -305,30 +305,21 @@ impl fmt::Display for Error {
                 }
                 let needed = total / 2 + 1;
                 let failed = nodes.iter().filter(|node| !node.is_answer()).count();
+                let is_withheld = nodes.iter().any(NodeError::is_withheld);
                 match (total, operation) {
-                    (1, _) if nodes.iter().any(NodeError::is_withheld) => write!(f, "{}", Nodes(nodes)),
-                    (1, _) => write!(f, ": the only node failed{}", Nodes(nodes)),
-                    (_, Operation::Lock)
-                        if self.remedy().is_none() && nodes.iter().any(NodeError::is_withheld) =>
-                    {
-                        write!(
-                            f,
-                            ": {failed} of {total} nodes cannot vote yet, {needed} must{}",
-                            Nodes(nodes)
-                        )
+                    (1, _) if is_withheld => {}
+                    (1, _) => f.write_str(": the only node failed")?,
+                    (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
+                        write!(f, ": {failed} of {total} nodes cannot vote yet, {needed} must")?;
                     }
                     (_, Operation::Lock | Operation::Connect) => {
-                        write!(f, ": {failed} of {total} nodes failed, {needed} must answer{}", Nodes(nodes))
+                        write!(f, ": {failed} of {total} nodes failed, {needed} must answer")?;
                     }
                     (_, Operation::Extend | Operation::Unlock) => {
-                        write!(
-                            f,
-                            ": {needed} of {total} nodes must confirm, {} did not{}",
-                            nodes.len(),
-                            Nodes(nodes)
-                        )
+                        write!(f, ": {needed} of {total} nodes must confirm, {} did not", nodes.len())?;
                     }
                 }
+                Nodes(nodes).fmt(f)
             }
             Self::ValidityExhausted { name, took } => {
                 write!(

@@ -134,10 +134,7 @@ impl Inspection {
         // Failed attempts may have raised the counters of other nodes.
         let has_it =
             |node: &&NodeReport| matches!(&node.answer, Ok(Some(there)) if there.token() == holder.token());
-        let counters: Vec<Fence> = self.nodes.iter().filter(has_it).filter_map(|node| node.fence).collect();
-        let agree =
-            |fence: &&Fence| counters.iter().filter(|other| other == fence).count() >= self.quorum.majority();
-        counters.iter().find(agree).copied()
+        agreed_fence(self.quorum, self.nodes.iter().filter(has_it).filter_map(|node| node.fence))
     }
 
     /// The first 100 waiters in the queue, the next one first. It is the longest queue of all nodes: clients wait on every node.
@@ -168,6 +165,13 @@ impl Inspection {
             LockState::Free | LockState::Contended | LockState::Unknown => None,
         }
     }
+}
+
+/// The value that a majority of the nodes' `counters` has.
+pub(super) fn agreed_fence(quorum: Quorum, counters: impl Iterator<Item = Fence>) -> Option<Fence> {
+    let counters: Vec<Fence> = counters.collect();
+    let agree = |fence: &&Fence| counters.iter().filter(|other| other == fence).count() >= quorum.majority();
+    counters.iter().find(agree).copied()
 }
 
 /// The holder of these leases of one token, if they are enough. It holds the lock as long as M leases last: for the M-th longest.

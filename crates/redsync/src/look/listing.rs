@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use tokio::task::JoinSet;
 
-use crate::clock::Clock;
+use crate::clock::{Clock, until};
 use crate::error::{Error, NodeError};
-use crate::look::inspection::LockState;
+use crate::look::inspection::{LockState, agreed_fence};
 use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
 use crate::protocol::{Fence, LockName, Quorum};
 use crate::redsync::Redsync;
@@ -158,14 +158,10 @@ async fn pass(node: &dyn Node, clock: &dyn Clock, search: &Search) -> Result<(Ve
     let mut locks = Vec::new();
     let mut from = String::new();
     for _ in 0..MOST_PAGES {
-        let end = clock.sleep_until(clock.now() + Redsync::LOOK);
-        let page = tokio::select! {
-            biased;
-            page = node.list(search, &from) => {
-                page.map_err(|source| NodeError::Failed { node: node.to_string(), source })?
-            }
-            () = end => return Err(NodeError::Timeout { node: node.to_string(), after: Redsync::LOOK }),
-        };
+        let page = until(clock, Some(clock.now() + Redsync::LOOK), node.list(search, &from))
+            .await
+            .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: Redsync::LOOK })?
+            .map_err(|source| NodeError::Failed { node: node.to_string(), source })?;
         locks.extend(page.locks);
         match page.next {
             None => return Ok((locks, true)),
@@ -218,28 +214,17 @@ impl Votes {
         let held = self.by_name.iter().filter(|(_, on_nodes)| !on_nodes.is_empty());
         held.map(|(name, on_nodes)| {
             let state = self.state(on_nodes);
-            // A holder has no place in the queue on nodes where it has the lease.
-            let of_holder: Vec<&Listed> = match &state {
-                LockState::Held(holder) => on_nodes
-                    .iter()
-                    .map(|(_, lock)| lock)
-                    .filter(|lock| lock.holder.token() == holder.token())
-                    .collect(),
-                _ => on_nodes.iter().map(|(_, lock)| lock).collect(),
+            let mut leases: Vec<&Listed> = on_nodes.iter().map(|(_, lock)| lock).collect();
+            let (holders, fence) = match &state {
+                LockState::Held(holder) => {
+                    // A holder has no place in the queue on nodes where it has the lease.
+                    leases.retain(|lock| lock.holder.token() == holder.token());
+                    let counters = leases.iter().filter_map(|lock| lock.fence);
+                    (vec![holder.clone()], agreed_fence(self.quorum, counters))
+                }
+                _ => (distinct(&leases), None),
             };
-            let holders = match &state {
-                LockState::Held(holder) => vec![holder.clone()],
-                _ => distinct(&of_holder),
-            };
-            let waiting = of_holder.iter().map(|lock| lock.waiting).max().unwrap_or_default();
-            let agree = |fence: &Fence| {
-                let count = of_holder.iter().filter(|lock| lock.fence == Some(*fence)).count();
-                count >= self.quorum.majority()
-            };
-            let fence = match &state {
-                LockState::Held(_) => of_holder.iter().filter_map(|lock| lock.fence).find(agree),
-                _ => None,
-            };
+            let waiting = leases.iter().map(|lock| lock.waiting).max().unwrap_or_default();
             ListedLock { name: name.clone(), state, holders, fence, waiting }
         })
     }
