@@ -18,6 +18,7 @@ use crate::clock::{Clock, Sleep};
 /// Each task ends by itself, because all its requests have deadlines. `docs/decisions/0001-background-work-runs-in-separate-tasks.md` says why there
 /// is not one task for all. Spawning never blocks. Outside of a runtime, tasks go to the runtime in which redsync was
 /// first used. If that runtime has ended, it drops them.
+#[derive(Default)]
 pub(crate) struct TaskTracker {
     /// The runtime for all tasks, if it outlives them for certain.
     home: OnceLock<Handle>,
@@ -28,17 +29,11 @@ pub(crate) struct TaskTracker {
     batches: Arc<Batches>,
 }
 
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BatchedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl TaskTracker {
     pub(crate) fn new() -> Self {
-        Self {
-            home: OnceLock::new(),
-            first: OnceLock::new(),
-            tasks: Arc::default(),
-            retries: Arc::default(),
-            batches: Arc::default(),
-        }
+        Self::default()
     }
 
     /// Spawns all tasks in `runtime` from now on, because the callers' own runtimes may stall or end.
@@ -49,13 +44,9 @@ impl TaskTracker {
 
     /// Remembers the caller's runtime for tasks that are spawned outside of any. Returns false if there is none.
     pub(crate) fn settle(&self) -> bool {
-        match Handle::try_current() {
-            Ok(current) => {
-                self.first.get_or_init(|| current);
-                true
-            }
-            Err(_) => false,
-        }
+        let Ok(current) = Handle::try_current() else { return false };
+        self.first.get_or_init(|| current);
+        true
     }
 
     /// Runs `task` in the background. Drops it if there is no runtime.
@@ -108,7 +99,6 @@ const MOST_RETRIES: usize = 1_000;
 /// Longer than most answers take, and too short to matter to anyone.
 const BATCH_DELAY: Duration = Duration::from_millis(3);
 
-/// Counts tasks.
 #[derive(Default)]
 pub(super) struct TaskCount {
     running: AtomicUsize,
@@ -154,13 +144,13 @@ impl Drop for Running {
 /// Tasks that wait to run together. Each runtime has a batch of its own, because a stalled one must not delay the others.
 #[derive(Default)]
 struct Batches {
-    tasks: Mutex<Vec<(runtime::Id, Vec<Task>)>>,
+    tasks: Mutex<Vec<(runtime::Id, Vec<BatchedTask>)>>,
     is_urgent: Notify,
 }
 
 impl Batches {
     /// Adds a task. Returns true if it is the first of its batch, which the caller then has to run.
-    fn add(&self, runtime: runtime::Id, task: Task) -> bool {
+    fn add(&self, runtime: runtime::Id, task: BatchedTask) -> bool {
         let mut batches = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         match batches.iter_mut().find(|(other, _)| *other == runtime) {
             Some((_, batch)) => batch.push(task),
@@ -172,7 +162,7 @@ impl Batches {
         false
     }
 
-    fn take(&self, runtime: runtime::Id) -> Vec<Task> {
+    fn take(&self, runtime: runtime::Id) -> Vec<BatchedTask> {
         let mut batches = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         let at = batches.iter().position(|(other, _)| *other == runtime);
         at.map(|at| batches.swap_remove(at).1).unwrap_or_default()

@@ -19,7 +19,6 @@ pub(crate) struct Tickets {
 struct NodeClock {
     /// How long it takes to answer, smoothed.
     round_trip: Duration,
-    /// It has answered a request.
     has_answered: bool,
     clock: Option<ClockSample>,
 }
@@ -66,8 +65,8 @@ impl Tickets {
         Some(Ticket::from_micros(corrected))
     }
 
-    /// `micros`, read at `at`; or the nearest to it that most nodes' clocks can have shown then, where it is further from
-    /// that than is tolerated.
+    /// Returns `micros`, read at `at`, if it is within `tolerated` of what most nodes' clocks can have shown then. Otherwise
+    /// returns the nearest time that they can have shown.
     ///
     /// One caller's wrong clock must not put it before those who came earlier, nor behind those who come later.
     fn corrected(&self, micros: u64, at: Instant, tolerated: Duration) -> u64 {
@@ -91,14 +90,13 @@ impl Tickets {
         micros.clamp(least.min(most), most.max(least))
     }
 
-    /// The least and the most that each of those nodes' clocks can have shown at `at` that have been seen.
+    /// Returns the least and the most that each known clock can have shown at `at`.
     fn shown(&self, at: Instant) -> impl Iterator<Item = (u64, u64)> {
-        let sample = |node: &Mutex<NodeClock>| node.lock().unwrap_or_else(PoisonError::into_inner).clock;
-        let seen = self.nodes.iter().filter_map(sample);
+        let seen = (0..self.nodes.len()).filter_map(|index| self.node(index).clock);
         seen.map(move |sample| (sample.at(at, sample.received), sample.at(at, sample.sent)))
     }
 
-    /// Takes down that node `index` answered a request sent at `sent`, and what its clock showed.
+    /// Records that node `index` answered a request sent at `sent`, and what its clock showed.
     pub(crate) fn answered(&self, index: usize, sent: Instant, now: Instant, micros: u64) {
         let took = now.saturating_since(sent);
         let mut node = self.node(index);
@@ -113,7 +111,7 @@ impl Tickets {
         }
     }
 
-    /// Takes down that node `index` answered a request that was not about a place.
+    /// Records that node `index` answered a request that was not about a place.
     pub(crate) fn heard(&self, index: usize) {
         self.node(index).has_answered = true;
     }
@@ -127,9 +125,8 @@ impl Tickets {
 
     /// How long one who has too few leases waits for more before it yields them: a few of the slowest node's round trips.
     pub(crate) fn claim_window(&self) -> Duration {
-        let round_trip =
-            |node: &Mutex<NodeClock>| node.lock().unwrap_or_else(PoisonError::into_inner).round_trip;
-        let slowest = self.nodes.iter().map(round_trip).max().unwrap_or_default();
+        let slowest =
+            (0..self.nodes.len()).map(|index| self.node(index).round_trip).max().unwrap_or_default();
         (slowest * 3).clamp(WINDOW_LEAST, WINDOW_MOST)
     }
 

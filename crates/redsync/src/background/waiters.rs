@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::queue::{Queue, Waiter};
+use crate::clock::until;
 use crate::leases::{Core, LeaseSet};
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::{Instant, LockName, Ticket, Token};
@@ -93,8 +94,7 @@ impl Waiters {
             }
             handed_on.push_back(token.clone());
         }
-        let queue = self.queue(name);
-        if let Some(queue) = queue {
+        if let Some(queue) = self.queue(name) {
             queue.forget(token);
             if queue.is_deserted() && !queue.is_attended() {
                 self.close(name);
@@ -122,6 +122,7 @@ impl Waiters {
 }
 
 /// Receives the pushes of one node.
+#[derive(Debug)]
 struct GrantListener {
     index: usize,
     waiters: Weak<Waiters>,
@@ -135,22 +136,17 @@ impl Listener for GrantListener {
             // The node may be listed twice, and the grant pushed twice. The next request finds out.
             return self.interrupted();
         }
-        let is_wanted = match waiters.queue(&grant.name) {
-            Some(queue) => queue.granted(core, self.index, &grant),
-            None => false,
-        };
+        let is_wanted =
+            waiters.queue(&grant.name).is_some_and(|queue| queue.granted(core, self.index, &grant));
         if is_wanted || waiters.is_handed_on(&grant.token) {
             return;
         }
         // No caller wants it any more. The release hands it to the next waiter.
         let node: Arc<dyn Node> = Arc::clone(&core.nodes[self.index]);
-        let deadline = core.clock.sleep_until(core.clock.now() + GIVE_BACK);
+        let (clock, deadline) = (Arc::clone(&core.clock), core.clock.now() + GIVE_BACK);
         core.tasks.run(async move {
-            tokio::select! {
-                biased;
-                _ = node.release(&grant.name, &grant.token, Succession::HandOver) => {}
-                () = deadline => {}
-            }
+            let release = node.release(&grant.name, &grant.token, Succession::HandOver);
+            until(&*clock, Some(deadline), release).await;
         });
     }
 
@@ -172,12 +168,6 @@ impl Listener for GrantListener {
         let now = core.clock.now();
         let later = core.tickets.draw(&core.clock, now);
         queues.iter().for_each(|queue| queue.interrupted(self.index, now, later));
-    }
-}
-
-impl fmt::Debug for GrantListener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "GrantListener(node {})", self.index)
     }
 }
 

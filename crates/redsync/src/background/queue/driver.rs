@@ -112,12 +112,8 @@ impl Drop for Renewing {
         }
         drop(state);
         self.queue.driver.look_by(self.core.clock.now());
-        for mut request in std::mem::take(&mut self.sent) {
-            let (queue, core) = (Arc::clone(&self.queue), Arc::clone(&self.core));
-            self.core.tasks.run(async move {
-                let returned = poll_fn(|context| request.poll(context)).await;
-                queue.answered(&core, &request, returned);
-            });
+        for request in std::mem::take(&mut self.sent) {
+            self.core.tasks.run(Arc::clone(&self.queue).hear(Arc::clone(&self.core), request));
         }
         (self.queue.on_idle)();
     }

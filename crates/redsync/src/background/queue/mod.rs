@@ -17,6 +17,7 @@ mod request;
 mod state;
 mod waiter;
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -132,7 +133,7 @@ impl Queue {
         if is_held || leases.next_move() != NextMove::Wait {
             if is_held {
                 // The queue stops renewing here. The guard renews the leases once the caller takes the lock.
-                self.lock().unline(token, core.clock.now());
+                self.lock().dequeue(token, core.clock.now());
             }
             waiting.changed.notify_one();
             return;
@@ -140,13 +141,13 @@ impl Queue {
         let has_minority = leases.has_minority();
         let (now, window) = (core.clock.now(), core.tickets.claim_window());
         let mut state = self.lock();
-        let key = state.key(now);
+        let number = state.next_number();
         let Some(entry) = state.waiters.get_mut(token).filter(|entry| entry.is_in_queue) else { return };
         match (has_minority, entry.claim) {
             (true, None) => {
                 let pause = (window * (1 << entry.yields.min(8))).min(leases.refresh());
-                let at = now + pause.mul_f64(1.0 + jitter(token, key.1));
-                let key = (at, key.1);
+                let at = now + pause.mul_f64(1.0 + jitter(token, number));
+                let key = (at, number);
                 entry.claim = Some(key);
                 state.claims.insert(key, token.clone());
                 drop(state);
@@ -158,6 +159,12 @@ impl Queue {
             }
             (true, Some(_)) | (false, None) => {}
         }
+    }
+
+    /// Waits for the answer to `request` outside of the driver, and handles it.
+    async fn hear(self: Arc<Self>, core: Arc<Core>, mut request: Request) {
+        let returned = poll_fn(|context| request.poll(context)).await;
+        self.answered(&core, &request, returned);
     }
 
     /// Handles a node's answer.

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use super::state::PlaceRequest;
 use crate::ask::uptime_if;
+use crate::clock::until;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::leases::Core;
@@ -32,7 +33,7 @@ impl Request {
         let timeout = timeout.max().unwrap_or_default();
         let is_guarded = asked.iter().any(|asked| asked.waiting.leases.config.settings.restart_guard);
         let (node, client) = (Arc::clone(&core.nodes[index]), core.client.clone());
-        let deadline = core.clock.sleep_until(core.clock.now() + timeout);
+        let (clock, deadline) = (Arc::clone(&core.clock), core.clock.now() + timeout);
         let returned = async move {
             let answer = async {
                 let entered = match what {
@@ -45,11 +46,10 @@ impl Request {
                 let has_granted = entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_)));
                 Ok((entered, uptime_if(is_guarded && has_granted, &*node, &places[0].claim.name).await))
             };
-            tokio::select! {
-                biased;
-                answer = answer => answer.map_err(|source| NodeError::Failed { node: node.to_string(), source }),
-                () = deadline => Err(NodeError::Timeout { node: node.to_string(), after: timeout }),
-            }
+            until(&*clock, Some(deadline), answer)
+                .await
+                .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: timeout })?
+                .map_err(|source| NodeError::Failed { node: node.to_string(), source })
         };
         Self { index, what, asked, returned: Box::pin(returned), is_answered: false }
     }

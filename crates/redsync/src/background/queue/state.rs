@@ -11,7 +11,7 @@ use crate::leases::{LeaseSet, RequestNumber};
 use crate::node::Holder;
 use crate::protocol::{Instant, Ticket, Token};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct State {
     /// The tokens that nodes may push grants for: of waiters, of holders, and of callers that are releasing.
     pub(super) waiters: HashMap<Token, Entry>,
@@ -19,7 +19,7 @@ pub(super) struct State {
     pub(super) order: BTreeSet<(Ticket, Token)>,
     pub(super) views: Box<[View]>,
     /// When each waiter with a minority of the leases yields them.
-    pub(super) claims: BTreeMap<Key, Token>,
+    pub(super) claims: BTreeMap<Due, Token>,
     /// When a node last queued a waiter.
     pub(super) queued_at: Instant,
     /// Since when there is no waiter.
@@ -28,7 +28,7 @@ pub(super) struct State {
 }
 
 /// When something is due, and a number that makes the key unique.
-pub(super) type Key = (Instant, u64);
+pub(super) type Due = (Instant, u64);
 
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -38,10 +38,10 @@ pub(super) struct Entry {
     pub(super) drawn: Instant,
     pub(super) is_in_queue: bool,
     /// When the client renews the place, on each node.
-    pub(super) due: Box<[Option<Key>]>,
+    pub(super) due: Box<[Option<Due>]>,
     /// How often the client did so lately, on each node.
     paces: Box<[Pace]>,
-    pub(super) claim: Option<Key>,
+    pub(super) claim: Option<Due>,
     /// How many times in a row a node granted at once what the waiter had yielded.
     pub(super) yields: u32,
 }
@@ -69,7 +69,7 @@ impl PlaceRequest {
 /// One node's queue, as the client knows it.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    pub(super) due: BTreeMap<Key, Token>,
+    pub(super) due: BTreeMap<Due, Token>,
     pub(super) holder: Option<Holder>,
     /// The position of this client's first waiter.
     pub(super) position: u64,
@@ -86,15 +86,7 @@ pub(super) struct View {
 
 impl State {
     pub(super) fn new(nodes: usize) -> Self {
-        Self {
-            waiters: HashMap::new(),
-            order: BTreeSet::new(),
-            views: (0..nodes).map(|_| View::default()).collect(),
-            claims: BTreeMap::new(),
-            queued_at: Instant::default(),
-            empty_since: Instant::default(),
-            keys: 0,
-        }
+        Self { views: (0..nodes).map(|_| View::default()).collect(), ..Self::default() }
     }
 
     /// Adds a waiter, with a ticket that the client drew at `drawn`.
@@ -188,14 +180,15 @@ impl State {
         yielded
     }
 
-    pub(super) fn key(&mut self, at: Instant) -> Key {
+    /// Returns a number that no [`Due`] has yet.
+    pub(super) fn next_number(&mut self) -> u64 {
         self.keys += 1;
-        (at, self.keys)
+        self.keys
     }
 
     /// Plans to renew the place of `token` on node `index` at `at`.
     pub(super) fn schedule(&mut self, token: &Token, index: usize, at: Instant) {
-        let key = self.key(at);
+        let key = (at, self.next_number());
         let Some(entry) = self.waiters.get_mut(token).filter(|entry| entry.is_in_queue) else { return };
         if let Some(former) = entry.due[index].replace(key) {
             self.views[index].due.remove(&former);
@@ -217,7 +210,7 @@ impl State {
     }
 
     /// Takes `token` out of the queue, because its caller has the lock or has given up.
-    pub(super) fn unline(&mut self, token: &Token, now: Instant) {
+    pub(super) fn dequeue(&mut self, token: &Token, now: Instant) {
         let Some(entry) = self.waiters.get_mut(token).filter(|entry| entry.is_in_queue) else { return };
         entry.is_in_queue = false;
         self.order.remove(&(entry.ticket, token.clone()));

@@ -1,6 +1,5 @@
 //! One caller's part in a queue.
 
-use std::future::poll_fn;
 use std::sync::Arc;
 
 use super::request::Request;
@@ -81,13 +80,9 @@ impl Waiter {
         let (remedy, lost_at) = {
             let state = self.queue.lock();
             let failing = state.views.iter().filter_map(|view| view.failing.as_ref());
-            let remedies = failing.filter_map(|(error, _)| error.remedy());
+            let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
             let remedy = Remedy::of_too_many(remedies, quorum.nodes());
-            let mut failing: Vec<Instant> = state
-                .views
-                .iter()
-                .filter_map(|view| view.failing.as_ref().map(|(_, since)| *since))
-                .collect();
+            let mut failing: Vec<Instant> = failing.map(|(_, since)| *since).collect();
             failing.sort_unstable();
             (remedy, failing.get(quorum.nodes() - quorum.majority()).copied())
         };
@@ -137,11 +132,8 @@ impl Waiter {
         let ticket = self.ticket().unwrap_or_default();
         let (queue, core) = (Arc::clone(&self.queue), Arc::clone(&self.waiting.leases.core));
         let asking = PlaceRequest { waiting: Arc::clone(&self.waiting), ticket, number, sent };
-        let mut request = Request::new(&core, index, RequestKind::Enter, vec![asking]);
-        async move {
-            let returned = poll_fn(|context| request.poll(context)).await;
-            queue.answered(&core, &request, returned);
-        }
+        let request = Request::new(&core, index, RequestKind::Enter, vec![asking]);
+        queue.hear(core, request)
     }
 
     /// The caller's ticket. It changes if the client finds that its clock is wrong.
@@ -162,7 +154,7 @@ impl Drop for Waiter {
     fn drop(&mut self) {
         let now = self.waiting.leases.core.clock.now();
         let mut state = self.queue.lock();
-        state.unline(&self.token, now);
+        state.dequeue(&self.token, now);
         let gone = (!self.goes_on_listening).then(|| state.waiters.remove(&self.token));
         drop(state);
         drop(gone);
