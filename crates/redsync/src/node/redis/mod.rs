@@ -38,8 +38,8 @@ use self::servers::cluster::Cluster;
 use self::servers::facts;
 use self::servers::facts::{Facts, Seen};
 use super::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, InvalidUrl, Listener, Look,
-    Node, NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
+    NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
 
@@ -155,14 +155,17 @@ impl RedisNode {
         };
         let mut answers = [const { String::new() }; 3];
         for (answer, question) in answers.iter_mut().zip(Facts::questions()) {
-            match client.execute(question).await {
-                Ok(Reply::Text(text)) => *answer = String::from_utf8_lossy(&text).into_owned(),
-                Ok(_) => {}
-                Err(fault) if fault.kind() == FaultKind::Refused => {}
-                Err(fault) => return Err(fault),
-            }
+            *answer = replies::text(client.execute(question).await)?;
         }
         Ok(seen.note(Facts::read(&answers, Instant::now())))
+    }
+
+    fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
+        match &self.server {
+            Server::Link(link) => link.uptime(),
+            Server::Cluster(cluster) => cluster.known_link_of(name)?.uptime(),
+            Server::Client { .. } => None,
+        }
     }
 
     /// Fails while a former primary may still grant this lock. The server has applied the extension nevertheless.
@@ -177,12 +180,10 @@ impl RedisNode {
             }
             Server::Client { .. } => Ok(None),
         };
-        let contested = contested.map_err(NodeFault::perhaps_applied)?;
-        contested.map_or(Ok(()), |left| {
-            let message =
-                format!("it took over from another server, which may still grant this lock for {left:.1?}");
-            Err(NodeFault::refused("FAILOVER", message).perhaps_applied())
-        })
+        let Some(left) = contested.map_err(NodeFault::perhaps_applied)? else { return Ok(()) };
+        let message =
+            format!("it took over from another server, which may still grant this lock for {left:.1?}");
+        Err(NodeFault::refused("FAILOVER", message).perhaps_applied())
     }
 
     /// True if leases count only once replicas have them.
@@ -243,28 +244,20 @@ impl Node for RedisNode {
 
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         // Each grant asks for this, so the answer is a small box without a round trip.
-        let known = match &self.server {
-            Server::Link(link) => link.uptime(),
-            Server::Cluster(cluster) => cluster.known_link_of(name).and_then(|link| link.uptime()),
-            Server::Client { .. } => None,
-        };
-        if let Some(known) = known {
+        if let Some(known) = self.known_uptime(name) {
             return Box::pin(ready(Ok(known)));
         }
         Box::pin(async move {
-            if let Server::Cluster(cluster) = &self.server {
-                cluster.link_of(name).await?.facts().await?;
-                return Ok(cluster
-                    .known_link_of(name)
-                    .and_then(|link| link.uptime())
-                    .unwrap_or(Uptime::Unknown));
-            }
-            let facts = self.facts().await?;
-            if let Server::Link(link) = &self.server {
+            let facts = match &self.server {
+                Server::Cluster(cluster) => cluster.link_of(name).await?.facts().await?,
+                _ => self.facts().await?,
+            };
+            let uptime = match &self.server {
+                Server::Client { .. } => facts.map(|facts| Uptime::AtLeast(facts.uptime(Instant::now()))),
                 // Unknown if the connection has just broken again.
-                return Ok(link.uptime().unwrap_or(Uptime::Unknown));
-            }
-            Ok(facts.map_or(Uptime::Unknown, |facts| Uptime::AtLeast(facts.uptime(Instant::now()))))
+                _ => self.known_uptime(name),
+            };
+            Ok(uptime.unwrap_or(Uptime::Unknown))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::OnceCell;
 
@@ -16,7 +16,7 @@ pub(crate) struct Pushes(Mutex<HashMap<ClientId, Weak<dyn Listener>>>);
 
 impl Pushes {
     pub(crate) fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        let mut listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.listeners();
         listeners.retain(|_, listener| listener.strong_count() > 0);
         listeners.insert(client.clone(), listener);
     }
@@ -24,47 +24,43 @@ impl Pushes {
     /// Passes a message on to the channel's listener.
     pub(crate) fn message(&self, channel: &str, payload: &[u8]) {
         let Some(client) = keys::client_of(channel) else { return };
-        let listener = {
-            let listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            listeners.get(client).and_then(Weak::upgrade)
-        };
-        if let (Some(listener), Some(message)) = (listener, std::str::from_utf8(payload).ok().and_then(parse))
-        {
-            match message {
-                Message::Granted(grant) => listener.granted(grant),
-                Message::Freed(name) => listener.freed(name),
-            }
+        let Some(listener) = self.listeners().get(client).and_then(Weak::upgrade) else { return };
+        match std::str::from_utf8(payload).ok().and_then(parse) {
+            Some(Notice::Granted(grant)) => listener.granted(grant),
+            Some(Notice::Freed(name)) => listener.freed(name),
+            None => {}
         }
     }
 
     /// Notifies all listeners that messages may have been lost.
     pub(crate) fn interrupted(&self) {
-        let listeners: Vec<Arc<dyn Listener>> = {
-            let listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            listeners.values().filter_map(Weak::upgrade).collect()
-        };
+        let listeners: Vec<_> = self.listeners().values().filter_map(Weak::upgrade).collect();
         listeners.iter().for_each(|listener| listener.interrupted());
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, HashMap<ClientId, Weak<dyn Listener>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-enum Message {
+enum Notice {
     Granted(Grant),
     Freed(LockName),
 }
 
 /// Reads `freed:NAME` or `ROUND:FENCE:LENGTH:TOKENNAME`. LENGTH is the token's, in bytes. FENCE is 0 if there
 /// is none.
-fn parse(text: &str) -> Option<Message> {
+fn parse(text: &str) -> Option<Notice> {
     let (first, rest) = text.split_once(':')?;
     if first == "freed" {
-        return LockName::new(rest).ok().map(Message::Freed);
+        return LockName::new(rest).ok().map(Notice::Freed);
     }
     let (fence, rest) = rest.split_once(':')?;
     let (length, rest) = rest.split_once(':')?;
     let (token, name) = rest.split_at_checked(length.parse().ok()?)?;
     let (token, name) = (Token::from_text(token).ok()?, LockName::new(name).ok()?);
     let fence = Some(fence).filter(|fence| *fence != "0").map(str::parse::<Fence>).transpose().ok()?;
-    Some(Message::Granted(Grant::new(name, token, Round::new(first.parse().ok()?)).fenced(fence)))
+    Some(Notice::Granted(Grant::new(name, token, Round::new(first.parse().ok()?)).fenced(fence)))
 }
 
 /// The subscriptions of one connection.
@@ -95,12 +91,12 @@ mod tests {
 
     #[test]
     fn a_grant_may_contain_colons_in_its_token_and_name() {
-        let Some(Message::Granted(grant)) = parse("7:0:5:a:b:cna:me") else { panic!("it is one") };
+        let Some(Notice::Granted(grant)) = parse("7:0:5:a:b:cna:me") else { panic!("it is one") };
         assert_eq!((grant.token.as_str(), grant.name.as_str()), ("a:b:c", "na:me"));
         assert_eq!((grant.round, grant.fence), (Round::new(7), None));
-        let Some(Message::Granted(grant)) = parse("7:12:1:tn") else { panic!("it is one") };
+        let Some(Notice::Granted(grant)) = parse("7:12:1:tn") else { panic!("it is one") };
         assert_eq!(grant.fence, Fence::new(12).ok());
-        assert!(matches!(parse("freed:x:y"), Some(Message::Freed(name)) if name.as_str() == "x:y"));
+        assert!(matches!(parse("freed:x:y"), Some(Notice::Freed(name)) if name.as_str() == "x:y"));
     }
 
     #[test]

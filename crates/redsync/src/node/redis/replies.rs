@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::client::Reply;
-use crate::node::{Entered, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
+use crate::node::{Entered, FaultKind, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
 use crate::protocol::{Fence, Proposal, Ticket};
 
 /// Reads `{holder, milliseconds left, microseconds, place…}`.
@@ -57,6 +57,15 @@ pub(crate) fn looked(reply: &Reply) -> Option<Look> {
         0 => look,
         micros => look.at(micros),
     })
+}
+
+/// Reads the reply to a question such as `INFO`. Empty if the server refuses the command.
+pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
+    match reply {
+        Ok(Reply::Text(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
+        _ => Ok(String::new()),
+    }
 }
 
 /// Reads a fence counter. 0 means that there is none; 2⁵³ means that it is past its end.

@@ -274,14 +274,8 @@ impl<'a> Reading<'a> {
         let (failover, replicas) = self.failover()?;
         self.refuse_other_parameters()?;
         let (account, endpoint) = (self.account(&login), Endpoint::Tcp { host, port });
-        Ok(Address {
-            target: Target::Server(endpoint),
-            login,
-            account,
-            label: self.label(),
-            failover,
-            replicas,
-        })
+        let target = Target::Server(endpoint);
+        Ok(Address { target, login, account, label: self.label(), failover, replicas })
     }
 
     fn unix_socket(&mut self) -> Result<Address, InvalidUrl> {
@@ -349,14 +343,8 @@ impl<'a> Reading<'a> {
             .map_err(|_| self.refuse("a certificate cannot contain its host"))?;
         let endpoint = Endpoint::Tls { host, port, name, config: Arc::new(config), is_verified };
         let account = self.account(&login);
-        Ok(Address {
-            target: Target::Server(endpoint),
-            login,
-            account,
-            label: self.label(),
-            failover,
-            replicas,
-        })
+        let target = Target::Server(endpoint);
+        Ok(Address { target, login, account, label: self.label(), failover, replicas })
     }
 
     /// Reads the parameters `failover` and `replicas`. Replicas matter only if one of them may take over.

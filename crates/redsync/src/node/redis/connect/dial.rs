@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::clock::{Clock, SystemClock};
+use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
-use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
 use crate::node::redis::connect::stream::{FirstBytes, connect, speaks_tls};
@@ -20,12 +20,11 @@ use crate::node::redis::faults::{
     socket_fault, speaks_tls_fault,
 };
 use crate::node::redis::pushes::Pushes;
-use crate::node::redis::scripts;
 use crate::node::redis::servers::facts::{self, Facts};
 use crate::node::redis::servers::marker::Marker;
 use crate::node::redis::servers::slots::has_moved;
 use crate::node::redis::wire::{Broken, OnPush, Value, Wire};
-use crate::node::{FaultKind, NodeFault};
+use crate::node::redis::{replies, scripts};
 
 /// The limit for connecting. Callers have shorter deadlines of their own.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -166,7 +165,11 @@ impl Dialler {
             // Requests travel together only by this script.
             ask(scripts::BATCH.load()),
         );
-        let answers = [text(server, account)?, text(replication, account)?, text(memory, account)?];
+        let text = |answer: Result<Value, Broken>| {
+            let value = answer.map_err(|error| disconnect_before_use(&error));
+            replies::text(value.and_then(|value| Reply::read(value, account)))
+        };
+        let answers = [text(server)?, text(replication)?, text(memory)?];
         if let Some(fault) = facts::no_store(&answers[0]).or_else(|| no_scripts(&release, account)) {
             return Err(fault);
         }
@@ -223,16 +226,5 @@ impl Dialler {
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
             _ => {}
         })
-    }
-}
-
-/// Returns the text of a reply to INFO. Empty if the server refuses the command.
-fn text(answer: Result<Value, Broken>, account: &Account) -> Result<String, NodeFault> {
-    match answer.map_err(|error| disconnect_before_use(&error)).and_then(|value| Reply::read(value, account))
-    {
-        Ok(Reply::Text(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        Ok(_) => Ok(String::new()),
-        Err(fault) if fault.kind() == FaultKind::Refused => Ok(String::new()),
-        Err(fault) => Err(fault),
     }
 }

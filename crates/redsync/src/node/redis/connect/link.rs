@@ -165,10 +165,9 @@ impl Link {
             let connected = connecting.changed();
             match failed {
                 None => _ = connected.await,
-                Some(fault) => match tokio::time::timeout(RECONNECT_GRACE, connected).await {
-                    Ok(_) => {}
-                    Err(_) => return Err(fault),
-                },
+                Some(fault) => {
+                    _ = tokio::time::timeout(RECONNECT_GRACE, connected).await.map_err(|_| fault)?;
+                }
             }
         }
     }
@@ -177,26 +176,22 @@ impl Link {
 impl Shared {
     async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
         let connected = self.dialler.dial_until_answered().await;
-        let (connected, is_ours) = {
+        {
             let mut state = self.state();
             // If this task stood still for long, another attempt has taken its place.
             let ours = finished.subscribe();
-            let is_ours = matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours));
-            if is_ours {
-                *state = match &connected {
-                    Ok(Dialled { connection, facts, .. }) => {
-                        self.seen.note(facts.clone());
-                        State::Up(Arc::clone(connection))
-                    }
-                    Err(fault) => down(fault.clone(), failures),
-                };
+            if !matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours)) {
+                return;
             }
-            (connected, is_ours)
-        };
-        drop(finished);
-        if !is_ours {
-            return;
+            *state = match &connected {
+                Ok(Dialled { connection, facts, .. }) => {
+                    self.seen.note(facts.clone());
+                    State::Up(Arc::clone(connection))
+                }
+                Err(fault) => down(fault.clone(), failures),
+            };
         }
+        drop(finished);
         self.report(&connected, failures);
         if let Ok(Dialled { connection, is_gone, .. }) = connected {
             // Waiters that could not reach the server may ask it now.
@@ -318,9 +313,7 @@ impl Link {
     /// Returns what the server says about itself, after connecting if necessary. `None` if the server refuses
     /// to.
     pub(crate) async fn facts(&self) -> Result<Option<Arc<Facts>>, NodeFault> {
-        if self.live().is_none() {
-            self.connection().await?;
-        }
+        self.connection().await?;
         Ok(self.known_facts())
     }
 

@@ -14,7 +14,7 @@ use crate::node::redis::faults::is_denied;
 use crate::node::redis::keys::Keys;
 use crate::node::redis::servers::cluster::Cluster;
 use crate::node::redis::servers::facts;
-use crate::node::redis::{RedisNode, Server, faults};
+use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{ClientId, FaultKind, Node, NodeFault, Remedy};
 use crate::protocol::words::clean;
 use crate::protocol::{
@@ -102,7 +102,7 @@ impl RedisNode {
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
-        let shown = |name| facts::field(&info, name).map(|value| clean(value, SHOWN));
+        let shown = |name| facts::field(&info, name).map(|value| clean(value, facts::SHOWN));
         let valkey = shown("valkey_version").map(|version| format!("Valkey {version}"));
         Ok(Examination {
             server: valkey.or_else(|| Some(format!("Redis {}", shown("redis_version")?))),
@@ -204,9 +204,6 @@ impl RedisNode {
     }
 }
 
-/// How many characters of a server's words are shown.
-const SHOWN: usize = 100;
-
 /// What one server says about itself. Empty texts if it refuses.
 struct Shown {
     info: String,
@@ -225,16 +222,10 @@ async fn show<F: Future<Output = Result<Reply, NodeFault>>>(
 
 /// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if the server refuses.
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
-    let reply = match reply {
-        Ok(Reply::Array(mut parts)) => parts.pop().unwrap_or(Reply::Nil),
-        Ok(reply) => reply,
-        Err(fault) if fault.kind() == FaultKind::Refused => Reply::Nil,
-        Err(fault) => return Err(fault),
-    };
-    Ok(match reply {
-        Reply::Text(text) => String::from_utf8_lossy(&text).into_owned(),
-        _ => String::new(),
-    })
+    replies::text(reply.map(|reply| match reply {
+        Reply::Array(mut parts) => parts.pop().unwrap_or(Reply::Nil),
+        reply => reply,
+    }))
 }
 
 /// Examines each primary of a cluster, because each keeps a part of the locks.

@@ -20,7 +20,7 @@ use crate::protocol::Expiry;
 impl RedisNode {
     /// Finds that a failover may take longer than a lease lasts. `None` also if the servers do not show their settings.
     pub(crate) async fn slow_failover(&self, expiry: Expiry, max_expiry: Expiry) -> Option<Finding> {
-        let (watch, silence, live) = match &self.server {
+        let (detector, silence, live) = match &self.server {
             Server::Link(link) => {
                 let Target::Watched(watched) = &link.shared.dialler.address.target else { return None };
                 let question = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
@@ -28,17 +28,17 @@ impl RedisNode {
                 let answers = ask_all(&watched.sentinels, login, &question, |_| false).await;
                 let silence =
                     answers.iter().filter_map(|(_, answer)| down_after(answer.as_ref().ok()?)).max();
-                (Watch::Sentinels, silence?, link.live()?)
+                (Detector::Sentinels, silence?, link.live()?)
             }
             Server::Cluster(cluster) => {
                 let shown =
-                    self.execute(Command::new("CONFIG").arg("GET").arg(Watch::Cluster.setting())).await;
-                (Watch::Cluster, text(shown).ok()?.parse().ok()?, cluster.link(None).await.ok()?.1.live()?)
+                    self.execute(Command::new("CONFIG").arg("GET").arg(Detector::Cluster.setting())).await;
+                (Detector::Cluster, text(shown).ok()?.parse().ok()?, cluster.link(None).await.ok()?.1.live()?)
             }
             Server::Client { .. } => return None,
         };
         let cut_off = live.marker.as_ref().map(Marker::cut_off)?;
-        watch.too_slow(
+        detector.too_slow(
             Duration::from_millis(silence),
             cut_off,
             expiry.as_duration(),
@@ -49,17 +49,17 @@ impl RedisNode {
 
 /// Reads the answer to `SENTINEL MASTER`.
 fn down_after(answer: &Value) -> Option<u64> {
-    std::str::from_utf8(value_of(answer, Watch::Sentinels.setting())?).ok()?.parse().ok()
+    std::str::from_utf8(value_of(answer, Detector::Sentinels.setting())?).ok()?.parse().ok()
 }
 
 /// Who notices that a primary is silent.
 #[derive(Clone, Copy)]
-enum Watch {
+enum Detector {
     Sentinels,
     Cluster,
 }
 
-impl Watch {
+impl Detector {
     const fn setting(self) -> &'static str {
         match self {
             Self::Sentinels => "down-after-milliseconds",
@@ -123,20 +123,21 @@ mod tests {
     #[test]
     fn half_of_the_expiry_covers_the_takeover_and_the_former_primary() {
         let seconds = Duration::from_secs;
-        let found = |watch: Watch, silence, cut_off, expiry| {
-            let found = watch.too_slow(seconds(silence), seconds(cut_off), seconds(expiry), seconds(10))?;
+        let found = |detector: Detector, silence, cut_off, expiry| {
+            let found =
+                detector.too_slow(seconds(silence), seconds(cut_off), seconds(expiry), seconds(10))?;
             found.fix
         };
-        assert_eq!(found(Watch::Cluster, 1, 2, 10), None);
-        assert_eq!(found(Watch::Cluster, 1, 2, 8).as_deref(), Some("use --expiry 10s"));
+        assert_eq!(found(Detector::Cluster, 1, 2, 10), None);
+        assert_eq!(found(Detector::Cluster, 1, 2, 8).as_deref(), Some("use --expiry 10s"));
         assert_eq!(
-            found(Watch::Cluster, 5, 6, 8).as_deref(),
+            found(Detector::Cluster, 5, 6, 8).as_deref(),
             Some(
                 "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s"
             )
         );
         assert_eq!(
-            found(Watch::Sentinels, 1, 3, 8).as_deref(),
+            found(Detector::Sentinels, 1, 3, 8).as_deref(),
             Some("use --expiry 13s and --max-expiry 13s")
         );
     }

@@ -6,8 +6,8 @@
 -- ARGV[2]  missing: hand the lease over; 'barging': free the name, and notify the first live waiter
 -- Reply    1: released; 2: the token had no lease, and has left the queue; 0: it had neither;
 --          {holder's token, milliseconds left or -1}: another token has the lease;
---          10 more than 0, 1 or 2: more waiters may be dead, or may get the lease, and the client calls again. Before a
---          hand-over, the lease stays with this token until the last call, so that no newcomer overtakes the waiters.
+--          10, 11, 12: as 0, 1, 2, but unfinished. More waiters may be dead, or may get the lease, so the client calls again.
+--          Before a hand-over, the lease stays with this token until the last call, so that no newcomer overtakes the waiters.
 -- Called by RedisNode::release, after release_alone.lua or release_shared.lua, which has read the holder.
 local token = ARGV[1]
 local reply, other = 1, false

@@ -20,7 +20,7 @@ use crate::node::redis::connect::address::{Address, Members, Target};
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::link::Link;
 use crate::node::redis::pushes::Pushes;
-use crate::node::redis::servers::inquiry::{Answers, ask_all};
+use crate::node::redis::servers::inquiry::{Replies, ask_all, most_useful_fault};
 use crate::node::redis::servers::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
 };
@@ -31,14 +31,14 @@ use crate::protocol::LockName;
 pub(crate) struct Cluster {
     members: Members,
     pushes: Arc<Pushes>,
-    view: Mutex<View>,
+    topology: Mutex<Topology>,
     /// Held while the client asks for the slots.
     asking: tokio::sync::Mutex<()>,
 }
 
 /// What the client knows of the cluster.
 #[derive(Default)]
-struct View {
+struct Topology {
     /// The connection to each primary. It stays for as long as the primary has slots.
     links: BTreeMap<HostAndPort, Arc<Link>>,
     /// The primary that keeps each slot. Empty until the client has asked.
@@ -56,7 +56,7 @@ struct View {
 
 impl Cluster {
     pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
-        Self { members, pushes, view: Mutex::default(), asking: tokio::sync::Mutex::default() }
+        Self { members, pushes, topology: Mutex::default(), asking: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn account(&self) -> &Account {
@@ -145,13 +145,13 @@ impl Cluster {
             if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
                 return answer;
             }
-            if !self.view().links.contains_key(address) {
+            if !self.topology().links.contains_key(address) {
                 let (host, port) = address;
                 let message =
                     format!("{host}:{port} does not answer, and another server has taken its place");
                 return Err(NodeFault::disconnected(message));
             }
-            let before = self.view().silent.insert(address.clone(), Instant::now());
+            let before = self.topology().silent.insert(address.clone(), Instant::now());
             if before.is_none_or(|at| at.elapsed() >= SOUGHT_FOR) {
                 tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
             }
@@ -161,8 +161,8 @@ impl Cluster {
     /// Asks the other members for the slots until the `silent` one keeps none, because a replica has taken over. Ends if no request has
     /// waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
-        while self.view().silent.get(&silent).is_some_and(|at| at.elapsed() < SOUGHT_FOR) {
-            let mut others = self.view().known.clone();
+        while self.topology().silent.get(&silent).is_some_and(|at| at.elapsed() < SOUGHT_FOR) {
+            let mut others = self.topology().known.clone();
             others.retain(|address| *address != silent);
             if others.is_empty() {
                 return;
@@ -196,12 +196,12 @@ impl Cluster {
 
     /// As [`link`](Self::link), without asking the cluster.
     pub(crate) fn known_link(&self, slot: Option<u16>) -> Option<(HostAndPort, Arc<Link>)> {
-        let view = self.view();
+        let topology = self.topology();
         let owner = match slot {
-            Some(slot) => view.owners.get(usize::from(slot))?.as_ref()?,
-            None => view.owners.iter().flatten().next()?,
+            Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
+            None => topology.owners.iter().flatten().next()?,
         };
-        Some((owner.clone(), Arc::clone(view.links.get(owner)?)))
+        Some((owner.clone(), Arc::clone(topology.links.get(owner)?)))
     }
 
     /// Returns the connection to the primary that keeps the lock `name`.
@@ -219,19 +219,19 @@ impl Cluster {
         self.link(None).await?;
         let named =
             |((host, port), link): (&HostAndPort, &Arc<Link>)| (format!("{host}:{port}"), Arc::clone(link));
-        Ok(self.view().links.iter().map(named).collect())
+        Ok(self.topology().links.iter().map(named).collect())
     }
 
     /// Returns a text that identifies the cluster.
     pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
         self.ask().await?;
-        Ok(format!("redis cluster {}", self.view().identity))
+        Ok(format!("redis cluster {}", self.topology().identity))
     }
 
     /// Records that `owner` keeps `slot` now.
     fn moved(&self, slot: u16, owner: &HostAndPort) {
         self.link_to(owner);
-        if let Some(present) = self.view().owners.get_mut(usize::from(slot)) {
+        if let Some(present) = self.topology().owners.get_mut(usize::from(slot)) {
             *present = Some(owner.clone());
         }
     }
@@ -242,16 +242,16 @@ impl Cluster {
         match named {
             Redirected::To(address) => vec![self.link_to(address)],
             Redirected::Unnamed(port) => {
-                let view = self.view();
-                let links = view.links.iter().filter(|((_, own), _)| own == port);
+                let topology = self.topology();
+                let links = topology.links.iter().filter(|((_, own), _)| own == port);
                 links.map(|(_, link)| Arc::clone(link)).collect()
             }
         }
     }
 
     fn link_to(&self, address: &HostAndPort) -> Arc<Link> {
-        let mut view = self.view();
-        let link = view.links.entry(address.clone());
+        let mut topology = self.topology();
+        let link = topology.links.entry(address.clone());
         Arc::clone(link.or_insert_with(|| Arc::new(self.open(address))))
     }
 
@@ -272,7 +272,7 @@ impl Cluster {
     /// Asks for the slots anew, because the server at `suspect` does not do its part. A server that fails often is asked about only a
     /// few times a second.
     async fn ask_again(&self, suspect: &HostAndPort) {
-        let is_recent = self.view().asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
+        let is_recent = self.topology().asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
         if !is_recent && self.ask().await.is_ok() {
             tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
         }
@@ -290,26 +290,26 @@ impl Cluster {
 
     /// Asks all known members which primary keeps which slots, and takes the first answer.
     async fn ask(&self) -> Result<(), NodeFault> {
-        let before = self.view().asked_at;
+        let before = self.topology().asked_at;
         let _asking = self.asking.lock().await;
         {
-            let view = self.view();
-            let is_recent = view.asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
-            if view.asked_at != before || (view.failed.is_some() && is_recent) {
+            let topology = self.topology();
+            let is_recent = topology.asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
+            if topology.asked_at != before || (topology.failed.is_some() && is_recent) {
                 // Another caller has asked meanwhile, or no member answered a moment ago.
-                return view.failed.clone().map_or(Ok(()), Err);
+                return topology.failed.clone().map_or(Ok(()), Err);
             }
         }
         let mut hosts: Vec<HostAndPort> =
             self.members.seeds.iter().filter_map(Endpoint::host_and_port).collect();
-        let known = self.view().known.clone();
+        let known = self.topology().known.clone();
         for address in known {
             if !hosts.contains(&address) {
                 hosts.push(address);
             }
         }
         let endpoints: Vec<Endpoint> = hosts.iter().filter_map(|address| self.endpoint(address)).collect();
-        let read = |answers: &Answers| {
+        let read = |answers: &Replies| {
             answers.iter().find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
         };
         let login = (&self.members.login, &self.members.account);
@@ -320,11 +320,10 @@ impl Cluster {
                 Ok(())
             }
             None => {
-                let faults = answers.into_iter().filter_map(|(_, answer)| answer.err());
-                let fault = faults.max_by_key(|fault| fault.remedy().is_some());
-                let fault = fault.unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
-                let mut view = self.view();
-                (view.asked_at, view.failed) = (Some(Instant::now()), Some(fault.clone()));
+                let fault = most_useful_fault(answers)
+                    .unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
+                let mut topology = self.topology();
+                (topology.asked_at, topology.failed) = (Some(Instant::now()), Some(fault.clone()));
                 Err(fault)
             }
         }
@@ -337,22 +336,22 @@ impl Cluster {
             owners[range].fill(Some(primary.address.clone()));
             self.link_to(&primary.address);
         }
-        let mut view = self.view();
-        let has_moved = !view.owners.is_empty() && view.owners != owners;
-        view.links.retain(|address, _| map.has_primary(address));
-        view.silent.retain(|address, _| map.has_primary(address));
-        view.identity = map.members.iter().map(|member| member.id.clone()).min().unwrap_or_default();
-        view.known = map.members.into_iter().map(|member| member.address).collect();
-        (view.owners, view.asked_at, view.failed) = (owners, Some(Instant::now()), None);
-        drop(view);
+        let mut topology = self.topology();
+        let has_moved = !topology.owners.is_empty() && topology.owners != owners;
+        topology.links.retain(|address, _| map.has_primary(address));
+        topology.silent.retain(|address, _| map.has_primary(address));
+        topology.identity = map.members.iter().map(|member| member.id.clone()).min().unwrap_or_default();
+        topology.known = map.members.into_iter().map(|member| member.address).collect();
+        (topology.owners, topology.asked_at, topology.failed) = (owners, Some(Instant::now()), None);
+        drop(topology);
         if has_moved {
             // Waiters set their places on the new servers.
             self.pushes.interrupted();
         }
     }
 
-    fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn topology(&self) -> MutexGuard<'_, Topology> {
+        self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

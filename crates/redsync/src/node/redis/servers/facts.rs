@@ -215,7 +215,7 @@ pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// How many characters of a server's words a warning quotes.
-const SHOWN: usize = 100;
+pub(crate) const SHOWN: usize = 100;
 
 fn health_warnings(replication: &str, memory: &str) -> Vec<String> {
     let flaws = replica(replication).into_iter().chain(eviction(memory));

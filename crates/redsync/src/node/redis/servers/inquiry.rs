@@ -16,7 +16,7 @@ use crate::node::redis::faults::{connect_fault, disconnect_before_use, refused, 
 use crate::node::redis::wire::{Broken, Driver, Value, Wire};
 
 /// What each server answered, by its index.
-pub(crate) type Answers = Vec<(usize, Result<Value, NodeFault>)>;
+pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
 
 /// Asks all `servers` at once. Returns the answers as soon as `is_enough` accepts them, and those of the first half second
 /// otherwise. If no server has answered by then, waits for the first.
@@ -26,8 +26,8 @@ pub(crate) async fn ask_all(
     servers: &[Endpoint],
     (login, account): (&Login, &Account),
     question: &Command,
-    is_enough: impl Fn(&Answers) -> bool,
-) -> Answers {
+    is_enough: impl Fn(&Replies) -> bool,
+) -> Replies {
     let lines: Vec<Line> = servers.iter().map(|_| Line::default()).collect();
     ask_again(&lines, servers, (login, account), question, is_enough).await
 }
@@ -38,14 +38,14 @@ pub(crate) async fn ask_again(
     servers: &[Endpoint],
     (login, account): (&Login, &Account),
     question: &Command,
-    is_enough: impl Fn(&Answers) -> bool,
-) -> Answers {
+    is_enough: impl Fn(&Replies) -> bool,
+) -> Replies {
     type Asking<'a> = Pin<Box<dyn Future<Output = Result<Value, NodeFault>> + Send + 'a>>;
     let mut asking: Vec<(usize, Asking<'_>)> = Vec::with_capacity(servers.len());
     for (index, (line, server)) in lines.iter().zip(servers).enumerate() {
         asking.push((index, Box::pin(line.ask(server, login, account, question))));
     }
-    let mut answers = Answers::new();
+    let mut answers = Replies::new();
     let mut patience = Box::pin(tokio::time::sleep(PATIENCE));
     let mut is_late = false;
     poll_fn(|context| {
@@ -67,11 +67,16 @@ pub(crate) async fn ask_again(
     answers
 }
 
+/// Returns the fault to report. One that a person can correct is worth more than a refused connection.
+pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
+    answers.into_iter().filter_map(|(_, answer)| answer.err()).max_by_key(|fault| fault.remedy().is_some())
+}
+
 /// A connection to one server that is idle between two questions.
 #[derive(Default)]
-pub(crate) struct Line(Mutex<Option<Open>>);
+pub(crate) struct Line(Mutex<Option<OpenLine>>);
 
-struct Open {
+struct OpenLine {
     wire: Arc<Wire>,
     /// Moves the connection's bytes while it is polled.
     driver: Driver,
@@ -107,7 +112,7 @@ impl Line {
     }
 }
 
-impl Open {
+impl OpenLine {
     async fn ask(&mut self, question: &Command) -> Result<Value, Broken> {
         let mut answer = self.wire.send(question);
         tokio::select! {
@@ -119,13 +124,13 @@ impl Open {
     }
 }
 
-async fn open(server: &Endpoint, login: &Login, account: &Account) -> Result<Open, NodeFault> {
+async fn open(server: &Endpoint, login: &Login, account: &Account) -> Result<OpenLine, NodeFault> {
     let first = FirstBytes::default();
     let transport = connect(server, &first).await;
     let transport =
         transport.map_err(|error| socket_fault(&error, &first.read(), server.has_tls(), account))?;
     let (wire, driver) = Wire::new(transport, Box::new(|_| ()));
-    let mut open = Open { wire, driver };
+    let mut open = OpenLine { wire, driver };
     for greeting in login.commands(true) {
         match open.ask(&greeting).await {
             Ok(Value::Error(error)) => return Err(refused(error.code(), error.details(), account)),

@@ -67,13 +67,8 @@ impl Marker {
                     _ => None,
                 };
                 // A server without slots grants nothing, so it needs no marker.
-                (
-                    marker_in_slot(slot.unwrap_or_default()),
-                    "cluster-node-timeout",
-                    Duration::from_millis(1),
-                    15_000,
-                    SECOND,
-                )
+                let key = marker_in_slot(slot.unwrap_or_default());
+                (key, "cluster-node-timeout", Duration::from_millis(1), 15_000, SECOND)
             }
         };
         let cut_off = match cut_off {
@@ -189,14 +184,9 @@ impl Marker {
 
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.
 fn number_in(reply: &Result<Value, Broken>) -> Option<u32> {
-    let value = match reply {
-        Ok(Value::Array(parts)) => parts.get(1)?,
-        _ => return None,
-    };
-    match value {
-        Value::Text(text) => std::str::from_utf8(text).ok()?.parse().ok(),
-        _ => None,
-    }
+    let Ok(Value::Array(parts)) = reply else { return None };
+    let Value::Text(text) = parts.get(1)? else { return None };
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Reads `{the marker's text, its age in microseconds}`, which arrived at `now`.

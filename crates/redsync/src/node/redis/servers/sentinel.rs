@@ -18,7 +18,7 @@ use crate::node::redis::client::Command;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::login::Login;
-use crate::node::redis::servers::inquiry::{Answers, Line, ask_again};
+use crate::node::redis::servers::inquiry::{Line, Replies, ask_again, most_useful_fault};
 use crate::node::redis::wire::Value;
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::Instant;
@@ -45,7 +45,7 @@ impl Watched {
     pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
         let asked = SystemClock.now();
         let lines: Vec<Line> = self.sentinels.iter().map(|_| Line::default()).collect();
-        let is_decided = |answers: &Answers| self.decided(answers).is_some();
+        let is_decided = |answers: &Replies| self.decided(answers).is_some();
         let login = (&self.login, &self.account);
         let answers = ask_again(&lines, &self.sentinels, login, &self.question(), is_decided).await;
         match most_named(&answers) {
@@ -75,7 +75,7 @@ impl Watched {
     }
 
     /// Returns the answer that more than half of all sentinels gave.
-    fn decided(&self, answers: &Answers) -> Option<Named> {
+    fn decided(&self, answers: &Replies) -> Option<Named> {
         let (named, votes) = most_named(answers)?;
         (votes > self.sentinels.len() / 2).then_some(named)
     }
@@ -134,7 +134,7 @@ impl Sentinels {
     /// Asks them all. Requests need not wait for the slowest.
     async fn hear(&self, asked: Instant) -> Heard {
         let Watched { sentinels, login, account, .. } = &self.watched;
-        let is_replaced = |answers: &Answers| {
+        let is_replaced = |answers: &Replies| {
             let named = self.watched.decided(answers).flatten();
             if named == self.server {
                 self.note(asked, Heard::This);
@@ -151,7 +151,7 @@ impl Sentinels {
         heard
     }
 
-    fn judge(&self, answers: &Answers) -> Heard {
+    fn judge(&self, answers: &Replies) -> Heard {
         match most_named(answers) {
             Some((named, _)) if named == self.server => Heard::This,
             // They do not know the primary.
@@ -225,17 +225,17 @@ const PATIENCE: Duration = Duration::from_millis(200);
 
 /// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a sentinel may have lost
 /// its configuration.
-fn most_named(answers: &Answers) -> Option<(Named, usize)> {
+fn most_named(answers: &Replies) -> Option<(Named, usize)> {
     let counted = named(answers).map(|answer| (votes_for(&answer, answers), answer));
     let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;
     Some((most, votes))
 }
 
-fn votes_for(server: &Named, answers: &Answers) -> usize {
+fn votes_for(server: &Named, answers: &Replies) -> usize {
     named(answers).filter(|answer| answer == server).count()
 }
 
-fn named(answers: &Answers) -> impl Iterator<Item = Named> {
+fn named(answers: &Replies) -> impl Iterator<Item = Named> {
     answers.iter().filter_map(|(_, answer)| address(answer.as_ref().ok()?))
 }
 
@@ -255,11 +255,10 @@ fn address(answer: &Value) -> Option<Named> {
 }
 
 /// Returns why no sentinel has said anything useful.
-fn silent(answers: Answers) -> NodeFault {
-    let faults = answers.into_iter().filter_map(|(_, answer)| answer.err());
-    // A fault that a person can correct is worth more than a refused connection.
-    let fault = faults.max_by_key(|fault| fault.remedy().is_some());
-    let Some(fault) = fault else { return NodeFault::unreachable("no sentinel gave an address") };
+fn silent(answers: Replies) -> NodeFault {
+    let Some(fault) = most_useful_fault(answers) else {
+        return NodeFault::unreachable("no sentinel gave an address");
+    };
     let hint = match fault.remedy() {
         Some(Remedy::Access) => "; their login is ?sentinel_user=USER&sentinel_password=PASSWORD",
         _ => "",
@@ -283,7 +282,7 @@ mod tests {
                 Value::Text(port.to_string().into_bytes()),
             ]),
         };
-        let answers: Answers = ports.iter().map(|port| (0, Ok(answer(port)))).collect();
+        let answers: Replies = ports.iter().map(|port| (0, Ok(answer(port)))).collect();
         most_named(&answers).map(|(named, votes)| (named.map(|(_, port)| port), votes))
     }
 
