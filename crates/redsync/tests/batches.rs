@@ -213,14 +213,14 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
         }
     };
     let working = at_once(0..MANY, work);
-    wait_for_batches(&server).await;
+    wait_until_busy(&server).await;
     server.flushall();
     lost.set(()).unwrap();
     all(working).await;
 }
 
-async fn wait_for_batches(server: &RedisServer) {
-    while server.command_count("evalsha") < 50 {
+async fn wait_until_busy(server: &RedisServer) {
+    while server.command_count("set") < 1_000 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

@@ -277,7 +277,8 @@ fn another_runtime_repeats_renewals_that_were_never_polled() {
 
 /// Loses ten guards at once, each with an `on_lost` that takes 100 ms. Returns the longest delay of a signal.
 fn longest_delay_of_ten_signals() -> Duration {
-    let runtime = multi_thread(4);
+    // The guards end one after another, so each function may block a worker of its own.
+    let runtime = multi_thread(12);
     let redsync = in_memory();
     runtime.block_on(async {
         let (mut guards, mut signals) = (Vec::new(), Vec::new());

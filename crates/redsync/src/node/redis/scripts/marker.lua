@@ -54,8 +54,8 @@ local present = server .. ':' .. slaveof .. ' ' .. stamped
 if marker ~= present then
   redis.call('SET', KEYS[1], present)
 end
--- A cluster refuses both calls.
-if counted ~= counters and field('redis_mode') ~= 'cluster' then
+-- A cluster may refuse both calls. Valkey has its own name for the mode.
+if counted ~= counters and field('redis_mode') .. field('server_mode') ~= 'cluster' then
   redis.pcall('SET', KEYS[1] .. ':counters', counters)
 end
 return {present, now - stamped}
