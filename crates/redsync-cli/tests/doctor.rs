@@ -7,7 +7,8 @@ use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{Cluster, Proxy, RedisServer, ServerBuilder, servers, wait_until};
 use serde_json::Value;
 
-const OPERATING: &str = include_str!("../../../docs/operating.md");
+const SERVERS: &str = include_str!("../../../docs/servers.md");
+const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// A server that forgets no lock in a restart, because the tests turn the restart guard off.
 fn sound() -> ServerBuilder {
@@ -75,7 +76,7 @@ fn three_sound_servers_exit_with_0() {
 
 #[test]
 fn the_operating_page_shows_the_real_output() {
-    let (_, example) = OPERATING.split_once("$ redsync doctor\n").unwrap();
+    let (_, example) = TROUBLESHOOTING.split_once("$ redsync doctor\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
     let evicting = sound().config("maxmemory", "100mb").config("maxmemory-policy", "allkeys-lru").start();
     let servers = [sound().start(), evicting, sound().start()];
@@ -260,7 +261,7 @@ fn the_fix_for_missing_permissions_suffices() {
 
 #[test]
 fn the_documented_permissions_suffice_for_doctor() {
-    let (_, rules) = OPERATING.split_once("ACL SETUSER redsync on >PASSWORD").unwrap();
+    let (_, rules) = SERVERS.split_once("ACL SETUSER redsync on >PASSWORD").unwrap();
     let rules = rules.split_once("```").unwrap().0.split_whitespace().collect::<Vec<_>>().join(" ");
     let server = sound().user("redsync", "secret", rules).start();
     let (code, text) = doctor(&Machine::with_urls(&format!("redis://redsync:secret@{}", server.address())));

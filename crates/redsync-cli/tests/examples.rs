@@ -111,7 +111,7 @@ fn rustdoc_compiles_the_rust_examples_of_the_readme() {
     let readme = read("README.md");
     let fences: Vec<&str> =
         readme.lines().map(str::trim).filter(|line| line.starts_with("```rust")).collect();
-    assert!(fences.len() >= 2, "{fences:?}");
+    assert!(!fences.is_empty(), "the README has no Rust");
     for fence in fences {
         assert!(!fence.contains("ignore") && !fence.contains("text"), "{fence} is not compiled");
     }
@@ -149,7 +149,9 @@ impl Example {
         loop {
             match words.next().unwrap_or_else(|| panic!("no lock in {self:?}")) {
                 "--node" => write!(nodes, " --node {}", words.next().unwrap()).unwrap(),
-                "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "-E" => _ = words.next(),
+                "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "--unknown" | "-E" => {
+                    _ = words.next()
+                }
                 option if option.starts_with('-') => {}
                 name => return (name, nodes),
             }
@@ -160,7 +162,9 @@ impl Example {
 /// All distinct examples.
 fn all() -> Vec<Example> {
     let site = Site::new();
-    let mut examples = of_readme();
+    let mut examples = of_page("README.md");
+    examples.extend(of_page("docs/command.md"));
+    examples.push(of_crontab());
     for command in site.commands() {
         examples.extend(of_help(&site.help(&command)));
     }
@@ -214,16 +218,13 @@ fn of_manual(page: &str) -> Vec<Example> {
     blocks.map(|block| Example { setup: String::new(), text: plain(block) }).collect()
 }
 
-/// Parses the shell blocks of the README: each line is an example. `export` lines apply to the following
-/// lines. A script has its own test.
-fn of_readme() -> Vec<Example> {
-    let readme = read("README.md");
+/// Parses the shell blocks of a page: each line is an example. `export` lines apply to the following
+/// lines.
+fn of_page(path: &str) -> Vec<Example> {
+    let page = read(path);
     let mut examples = Vec::new();
-    for block in readme.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()) {
-        if block.starts_with("#!") {
-            assert!(block.contains("# publish FILE"), "no test runs the script {block}");
-            continue;
-        }
+    for block in page.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()) {
+        assert!(!block.starts_with("#!"), "no test runs the script {block}");
         let mut setup = String::new();
         for line in block.lines().filter(|line| !line.is_empty()) {
             if line.starts_with("export ") {
@@ -236,6 +237,14 @@ fn of_readme() -> Vec<Example> {
         }
     }
     examples
+}
+
+/// Parses the crontab of the README: a variable, and a command after five fields for the time.
+fn of_crontab() -> Example {
+    let readme = read("README.md");
+    let mut lines = readme.split_once("```crontab\n").unwrap().1.lines();
+    let setup = format!("export {}\n", lines.next().unwrap());
+    Example { setup, text: lines.next().unwrap().splitn(6, ' ').last().unwrap().to_owned() }
 }
 
 /// Shortens the waits in a script.
@@ -266,6 +275,8 @@ impl Site {
         fs::create_dir_all(site.machine.path("bin")).unwrap();
         fs::create_dir_all(site.machine.path("scripts")).unwrap();
         symlink(env!("CARGO_BIN_EXE_redsync"), site.machine.path("bin/redsync")).unwrap();
+        fs::create_dir_all(site.machine.path(".cargo")).unwrap();
+        symlink(site.machine.path("bin"), site.machine.path(".cargo/bin")).unwrap();
         for stub in STUBS {
             let file = if stub.starts_with('.') { stub.to_owned() } else { format!("bin/{stub}") };
             site.program(&file, &format!("echo {stub} >>\"$SITE/log\"; exit \"${{STUB_EXIT:-0}}\""));

@@ -229,7 +229,7 @@ fn a_node_keeps_a_counter_as_long_as_its_lock() {
 }
 
 #[test]
-fn the_readme_script_rejects_a_late_write_of_a_former_holder() {
+fn the_documented_script_rejects_a_late_write_of_a_former_holder() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         fs::write(machine.path("publish"), recipe()).unwrap();
@@ -258,10 +258,10 @@ fn the_readme_script_rejects_a_late_write_of_a_former_holder() {
     }
 }
 
-/// The script in the README.
+/// The script in `docs/fencing.md`.
 fn recipe() -> String {
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).unwrap();
-    let (_, from) = readme.split_once("```sh\n#!/bin/sh\n").expect("the README has a script");
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/fencing.md")).unwrap();
+    let (_, from) = page.split_once("```sh\n#!/bin/sh\n").expect("the page has a script");
     let (script, _) = from.split_once("```").unwrap();
     format!("#!/bin/sh\n{script}")
 }

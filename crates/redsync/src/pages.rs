@@ -8,18 +8,6 @@ mod readme {}
 #[doc = include_str!("../../../docs/which-lock.md")]
 mod which_lock {}
 
-#[doc = include_str!("../../../docs/coming-from-go.md")]
-mod coming_from_go {}
-
-#[doc = include_str!("../../../docs/coming-from-node-redlock.md")]
-mod coming_from_node_redlock {}
-
-#[doc = include_str!("../../../docs/coming-from-redis-py.md")]
-mod coming_from_redis_py {}
-
-#[doc = include_str!("../../../docs/coming-from-redisson.md")]
-mod coming_from_redisson {}
-
 #[doc = include_str!("../../../docs/coming-from-rslock.md")]
 mod coming_from_rslock {}
 

@@ -18,11 +18,11 @@ fn every_test_that_the_safety_page_names_exists() {
 
 #[test]
 fn every_file_that_a_page_names_exists() {
-    for page in files(&Path::new(ROOT).join("docs"), "md") {
+    let front = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| Path::new(ROOT).join(name));
+    for page in files(&Path::new(ROOT).join("docs"), "md").into_iter().chain(front) {
         let text = read(&page);
         let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-        let decisions = quoted(&text).filter(|text| text.starts_with("decisions/") && text.ends_with(".md"));
-        for name in links.filter(|link| !link.is_empty() && !link.contains("://")).chain(decisions) {
+        for name in links.filter(|link| !link.is_empty() && !link.contains("://")) {
             let file = page.parent().expect("a page is in a directory").join(name);
             assert!(file.exists(), "{} names a missing file: {name}", page.display());
         }

@@ -108,9 +108,9 @@ async fn list_omits_a_lock_that_was_released_meanwhile() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_with_restricted_keys_lists_them_by_a_pattern() {
-    // Uses the rules for locks from docs/operating.md, and the commands that it names for listing.
+    // Uses the rules for locks from docs/servers.md, and the commands that it names for listing.
     let (_, page) =
-        include_str!("../../../docs/operating.md").split_once("ACL SETUSER redsync on >PASSWORD").unwrap();
+        include_str!("../../../docs/servers.md").split_once("ACL SETUSER redsync on >PASSWORD").unwrap();
     let rules = page.split_once("```").unwrap().0.split_whitespace().collect::<Vec<_>>().join(" ");
     let rules = format!("{rules} +scan +getrange +exists");
     let server = RedisServer::builder().user("redsync", "secret", &rules).start();

@@ -1,4 +1,4 @@
-//! The permissions that docs/operating.md gives to a user are sufficient, and each is necessary.
+//! The permissions that docs/servers.md gives to a user are sufficient, and each is necessary.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::documentation::files;
 use crate::support::{DEADLINE, assert_contains, cluster, over};
 
-const OPERATING: &str = include_str!("../../../docs/operating.md");
+const SERVERS: &str = include_str!("../../../docs/servers.md");
 
 /// The commands that the manual of the first release allows: for all locks, and for clusters, failovers, replicas, databases and `ls`.
 ///
@@ -19,10 +19,9 @@ const RELEASED: &str = "hello info subscribe publish script|load eval evalsha ge
 const RELEASED_FOR_SOME: &str =
     "ssubscribe spublish asking cluster|slots cluster|myid config|get wait select scan getrange exists";
 
-/// Returns the rules for a user from `docs/operating.md`.
+/// Returns the rules for a user from `docs/servers.md`.
 fn documented_rules() -> String {
-    let (_, rules) =
-        OPERATING.split_once("ACL SETUSER redsync on >PASSWORD").expect("the page has the rules");
+    let (_, rules) = SERVERS.split_once("ACL SETUSER redsync on >PASSWORD").expect("the page has the rules");
     let (rules, _) = rules.split_once("```").expect("the rules end");
     rules.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -285,7 +284,7 @@ async fn in_a_cluster_the_keys_and_the_channel_of_a_lock_share_its_slot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     const RULES: &str = "~{}:redsync:* +config|get";
-    assert_contains(OPERATING, &[&format!("`{RULES}`")]);
+    assert_contains(SERVERS, &[&format!("`{RULES}`")]);
     let connect = |server: &RedisServer| {
         let url = format!("redis://redsync:secret@{}?failover=0s", server.address());
         Redsync::builder().urls([url]).max_expiry(Duration::from_millis(100)).connect()

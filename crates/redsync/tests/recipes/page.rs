@@ -34,6 +34,8 @@ fn tests_read_every_code_block_of_the_page() {
             "sql: INSERT INTO account (id, balance, fence) VALUES ($1, $2, $3)",
             "sql: CREATE TABLE fence (lock TEXT PRIMARY KEY, highest BIGINT NOT NULL);",
             "sql: BEGIN;",
+            // The command's `tests/fences.rs` runs this one.
+            "sh: #!/bin/sh",
             "lua: if not string.match(ARGV[1], '^%d+$') then",
             "sh: redis-cli --eval fenced.lua account:7 , 1700000000000000 balance 110",
             "http: PUT /accounts/7 HTTP/1.1",
