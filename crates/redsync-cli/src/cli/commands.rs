@@ -1,0 +1,243 @@
+//! The subcommands.
+
+use clap::{Parser, Subcommand};
+
+use crate::cli::options::{
+    AskArgs, ExtendArgs, Global, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs, RunArgs, Shell,
+    StatusArgs, UnlockArgs,
+};
+use crate::help;
+use crate::version;
+
+/// Run a command while holding a lock: flock(1) for a fleet
+///
+/// A lock has a name and at most one holder. Nodes keep it: Redis or Valkey servers, of which a majority must
+/// agree, or a file on this machine. If the holder stops renewing the lock, it expires.
+#[derive(Debug, Parser)]
+#[command(
+    name = "redsync",
+    version = version::text(),
+    arg_required_else_help = true,
+    max_term_width = 100,
+    after_help = help::after_all()
+)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+    #[command(flatten)]
+    pub(crate) global: Global,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a command while holding the lock, and exit with its status
+    ///
+    /// The command begins at the first word after NAME that is not an option of redsync. All further words
+    /// belong to the command, even if they look like options of redsync. Write `--` before a command whose
+    /// name begins with `-`.
+    ///
+    /// redsync renews the lock while the command runs, and releases it afterwards. The command finds
+    /// REDSYNC_NAME, REDSYNC_TOKEN and REDSYNC_FENCE in its environment.
+    ///
+    /// If renewal fails, redsync tries to end the command and its child processes before the lock expires. It
+    /// sends SIGTERM when a sixth of the expiry is left (at most 2s), and SIGKILL when a twentieth is left (at most
+    /// 500ms). On Linux, this includes processes in other sessions (su, setsid, daemons), as long as the
+    /// command itself runs. If the lock is already lost, SIGKILL follows SIGTERM at once. With --on-lost warn,
+    /// the command continues without the lock.
+    ///
+    /// A hung minority of nodes delays neither the start nor the end. At the end, redsync waits for such a
+    /// node for 25ms, or as long as the other nodes took to answer at the start (at most 500ms). A lease that
+    /// the node does not release by then expires.
+    ///
+    /// An ordinary user cannot signal a command that runs as another user (sudo, setuid). If the lock is
+    /// lost, such a command keeps running. redsync warns, waits up to 5s for the command to end, reports its
+    /// state and exits with 74. If a late renewal succeeds, redsync keeps the lock until the command ends.
+    /// Run redsync itself as that user instead: `sudo redsync run NAME -- COMMAND`.
+    ///
+    /// A command deadlocks if it waits without limit for a lock that an enclosing `redsync run` holds.
+    /// redsync refuses this with exit code 64. With --wait, it waits and exits with 75. If the enclosing
+    /// command does not wait for the process, unset REDSYNC_HELD and REDSYNC_TOKEN to allow the wait.
+    ///
+    /// redsync forwards signals to the command's process group. If redsync stops (Ctrl-Z, SIGTSTP), it stops
+    /// the command too, and does not renew the lock meanwhile. If the lock is lost when redsync continues, it
+    /// ends the command at once.
+    ///
+    /// If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM (on
+    /// Linux; elsewhere they continue without the lock). Shortly before the lock expires, a second process of
+    /// redsync (`redsync-watch`) sends SIGKILL to those that still run.
+    ///
+    /// The watcher finds a process in another session (`su USER -c`, setsid) by REDSYNC_TOKEN in its
+    /// environment, by its parent, or because it ran at the last renewal. It misses a process that `su -
+    /// USER`, sudo or `env -i` started later, if the parent has ended. Use `runuser -u USER -- COMMAND` or
+    /// `setpriv` instead: they start no session and keep the environment.
+    ///
+    /// redsync can be the first process of a container. It reaps orphans and forwards signals, so it needs no
+    /// init such as tini.
+    ///
+    /// The lock does not cover processes that the command leaves in the background when it ends, or that
+    /// another service starts for it (docker, at, systemd-run). Without Linux or /proc, it also does not
+    /// cover other process groups (setsid, a shell with job control). Nothing ends the command if both
+    /// processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger).
+    #[command(override_usage = "redsync run [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
+                                redsync run [OPTIONS] NAME -c TEXT", after_help = help::DURATIONS)]
+    Run(RunArgs),
+    /// Keep a command running on one machine at a time: the leader
+    ///
+    /// Start it on all machines: redsync lead --owner 10.0.0.7:8080 scheduler -- ./scheduler. One candidate leads and runs
+    /// the command, as `run` does, under the lock NAME. The others wait. If the leader crashes, the next one starts its
+    /// command when the lock expires.
+    ///
+    /// If the leadership is lost, redsync ends the command in time, as `run` does, and campaigns again. It starts the
+    /// command anew when it leads again. An outage of the nodes does not end redsync. With --wait or --try, redsync exits
+    /// with 75 if another candidate still leads then.
+    ///
+    /// If the command ends by itself, with any status, redsync ends what it has left running, and the next candidate
+    /// leads. A command that only fails on one machine thus moves to another. This candidate campaigns again after 1s.
+    /// The pause doubles, up to 1m, as long as the command runs for less than a minute each time.
+    ///
+    /// SIGINT, SIGTERM and SIGQUIT go to the command, and redsync ends with it. Other candidates find the leader with
+    /// `redsync leader NAME`: it prints the leader's --owner, such as an address. The command finds its term in
+    /// REDSYNC_FENCE. Each leader has a larger term than all earlier ones.
+    #[command(override_usage = "redsync lead [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
+                                redsync lead [OPTIONS] NAME -c TEXT", after_help = help::DURATIONS,
+              mut_arg("no_fence", |no_fence| no_fence.hide(true)), mut_arg("on_lost", |on_lost| on_lost.hide(true)),
+              mut_arg("shared", |shared| shared.hide(true)),
+              mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
+              mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
+    Lead(LeadArgs),
+    /// Print who leads: the label that the leader set with --owner
+    ///
+    /// The exit code is 0 if a candidate leads, 1 if none does, and 69 if no majority of nodes agrees; 73, 77 and 78
+    /// mean the same as always. Without a leader, redsync prints nothing on stdout, except with --json.
+    ///
+    /// The leader may have changed when the line arrives. Use it to find the leader, not to decide who may write.
+    ///
+    /// With --json, `state` is led, vacant or unknown, and `term` grows from leader to leader.
+    Leader(LeaderArgs),
+    /// Run a command once in each period, over all machines
+    ///
+    /// Start the same line on all machines, for example from cron. One of them runs the command, as `run` does,
+    /// under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
+    /// fails or its machine crashes, the next one runs it.
+    ///
+    /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
+    /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
+    /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
+    ///
+    /// The command finds the time that it was started for in REDSYNC_SCHEDULED: a multiple of the period since 1970, in
+    /// seconds. Two runs that are less than a period apart may have the same.
+    ///
+    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync ls 'NAME:done:*'` shows
+    /// who ran it. `redsync unlock --force` with such a name lets it run again.
+    ///
+    /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
+    /// of a period, unless --unknown says what to do. After that, the command may run again early.
+    /// Without nodes, the marks end when the machine restarts.
+    #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
+                                redsync once [OPTIONS] --every DUR NAME -c TEXT", after_help = help::DURATIONS,
+              mut_arg("shared", |shared| shared.hide(true)),
+              mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
+              mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
+    Once(OnceArgs),
+    /// Take the lock and print its lease, for `extend` and `unlock`
+    ///
+    /// redsync does not renew this lock: it expires unless you extend it. Check the exit status, because
+    /// redsync prints no lease if it does not get the lock. The lease contains the lock's fence; --json also
+    /// shows the fence separately.
+    ///
+    /// `lock` fails if stdout is closed, because you cannot release the lock without its lease. To hold a
+    /// lock until it expires, write `> /dev/null`.
+    #[command(after_help = help::after_lock())]
+    Lock(LockArgs),
+    /// Extend a lease to its full expiry, counted from now, and print it
+    #[command(after_help = help::DURATIONS)]
+    Extend(ExtendArgs),
+    /// Release a lock by its lease; with --force, take it from its holder
+    ///
+    /// Use --force if the holder hangs or is abandoned. redsync shows the holder and asks for
+    /// confirmation, unless you pass --yes. The lock then goes to the next waiter, or is free.
+    ///
+    /// The former holder notices at its next renewal, after at most a third of its expiry (2.7s by default).
+    /// `run` then ends its command. Until then, two clients may work at once. A holder that does not renew
+    /// never notices. redsync prints a fence: writes with a smaller one come from the former holder.
+    ///
+    /// redsync waits for a hung minority of nodes for 25ms, or as long as the other nodes took to answer (at
+    /// most 500ms). On a hung node, the lease stays until it expires. Others can take the lock nevertheless.
+    Unlock(UnlockArgs),
+    /// Ask the holder of a lock to release it
+    ///
+    /// The holder decides. `redsync run --ask-signal SIG` sends a signal to its command, and a program can listen with
+    /// the library. Other holders hear nothing. redsync does not wait for the release: use `run` or `lock` for that.
+    ///
+    /// A command with --slots holds the lock of a slot. Ask for that one: redsync ask '{NAME}:redsync:slot:0'.
+    ///
+    /// A request lasts a minute. If the holder was asked already, the first reason stays.
+    ///
+    /// The exit code is 1 if no client holds the lock. To take it from a holder that hangs, use `unlock --force`.
+    Ask(AskArgs),
+    /// List the held locks, with their holders and waiters
+    ///
+    /// redsync prints a line for each lock that one client holds on a majority of nodes: the name, the holder,
+    /// the time since its request, the time left, the latest fence, and the waiters. -v adds locks that no
+    /// client holds on a majority.
+    ///
+    /// The pattern follows Redis: * matches any text, ? one byte, [ab] one of these bytes, and \ quotes the
+    /// next character. Quote the pattern for the shell.
+    ///
+    /// The search takes small steps that do not block a server. redsync recognises a lock by its value, or by
+    /// the queue or fence counter beside it. --all adds every other key that expires and has a short value.
+    Ls(LsArgs),
+    /// Show whether the lock is free, who holds it, and who waits for it
+    ///
+    /// The holder's token tells when the holder requested the lock, by its own clock. If it had to wait, it
+    /// has held the lock for less long. Other libraries do not provide this time.
+    ///
+    /// With --json, `state` is free, held, withheld (free, but restarted nodes do not vote yet), contended
+    /// (not free, but no client has a majority), or unknown.
+    ///
+    /// If NAME is used with --slots, redsync shows each slot with its holder, and who waits. With --json, they are in
+    /// `slots`, and `state` is held if all are taken. The lock NAME itself then belongs to the first waiter.
+    ///
+    /// The latest fence belongs to the holder, if it requested one. Other libraries and --no-fence do not.
+    /// redsync shows it if a majority of nodes agrees, and each node's counter otherwise. --json always
+    /// includes the counters.
+    Status(StatusArgs),
+    /// Check whether the nodes can keep locks, and say what to change
+    ///
+    /// redsync asks all nodes at once, for at most 4s, and changes no setting. An error keeps a node from locking. A
+    /// warning means that it may lose locks. A note needs no action. With --quiet, redsync prints only errors and
+    /// warnings, and nothing if there are none.
+    ///
+    /// The exit code is 0 without errors and warnings. It is 1 if a majority of nodes can keep locks
+    /// nevertheless. Otherwise it is the code of a command that cannot take its lock: 69, 73, 77 or 78, or 64 if a
+    /// server is listed twice.
+    ///
+    /// redsync tries every command that it needs. It does not know the names of your locks, so it does not check
+    /// the user's key patterns. A lock's own error names a missing pattern.
+    Doctor,
+    /// Print a completion script for a shell
+    Completions {
+        #[arg(value_enum)]
+        shell: Shell,
+    },
+    /// Print the manual page
+    Man,
+}
+
+impl Command {
+    /// The names of the locks that this is about.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        match self {
+            Self::Run(run) => run.names(),
+            Self::Lead(lead) => lead.run.names(),
+            Self::Once(once) => once.run.names(),
+            Self::Lock(LockArgs { name, .. })
+            | Self::Leader(LeaderArgs { name, .. })
+            | Self::Ask(AskArgs { name, .. })
+            | Self::Status(StatusArgs { name, .. })
+            | Self::Ls(LsArgs { pattern: Some(name), .. })
+            | Self::Unlock(UnlockArgs { lease: name, force: true, .. }) => vec![name],
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Parses the command line, and explains what is wrong with it.
+
+use std::env;
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, Parser, Subcommand};
+use redsync::node::redacted;
+
+use crate::cli::commands::{Cli, Command};
+use crate::cli::options::{Global, RunArgs};
+use crate::exit::Exit;
+use crate::report::{Failure, Report};
+
+/// Parses and checks the command line.
+pub(crate) fn parse(
+    inherited: impl Fn(&Global) -> Vec<(&'static str, Option<String>)>,
+) -> Result<Cli, clap::Error> {
+    let words: Vec<OsString> = env::args_os().collect();
+    let is_run = words.iter().any(|word| word == "run");
+    // Only the whole definition explains errors, and prints the help.
+    let mut cli = match is_run.then(|| OnlyRun::try_parse_from(&words)) {
+        Some(Ok(OnlyRun { command: RunCommand::Run(run), global })) => {
+            Cli { command: Command::Run(run), global }
+        }
+        _ => Cli::try_parse_from(&words).map_err(unknown_option)?,
+    };
+    let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
+    if cli.global.quiet && cli.global.verbose {
+        return refused(ErrorKind::ArgumentConflict, "--quiet and --verbose cannot be used together");
+    }
+    let running = match &mut cli.command {
+        Command::Run(run) => Some((run, "run")),
+        Command::Lead(lead) => Some((&mut lead.run, "lead")),
+        Command::Once(once) => Some((&mut once.run, "once")),
+        _ => None,
+    };
+    let Some((run, name)) = running else { return Ok(cli) };
+    run.inherited = inherited(&cli.global);
+    run.settle(name, &words).map_err(|message| {
+        let mut command = Cli::command();
+        let run = command.find_subcommand_mut(name);
+        run.map_or_else(Cli::command, |run| run.clone()).error(ErrorKind::MissingRequiredArgument, message)
+    })?;
+    Ok(cli)
+}
+
+/// The command line of `run`, without the other commands and without any help.
+///
+/// clap takes as long to build all commands as the kernel takes to start a program, and a script may call `run` often.
+#[derive(Parser)]
+struct OnlyRun {
+    #[command(subcommand)]
+    command: RunCommand,
+    #[command(flatten)]
+    global: Global,
+}
+
+#[derive(Subcommand)]
+enum RunCommand {
+    Run(RunArgs),
+}
+
+/// clap suggests no correction for a mistyped option if a command may follow. Parses the option alone to get
+/// the suggestion.
+fn unknown_option(error: clap::Error) -> clap::Error {
+    match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
+            let alone = Cli::try_parse_from(["redsync", "run", word]).err();
+            alone.filter(|alone| alone.get(ContextKind::SuggestedArg).is_some()).unwrap_or(error)
+        }
+        _ => error,
+    }
+}
+
+/// Prints the help or version that the user asked for, or the usage error on one line.
+pub(crate) fn explain(error: &clap::Error) -> Exit {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match error.print() {
+            Ok(()) => Exit::Success,
+            Err(_) => Exit::Failure,
+        },
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+            Exit::Usage
+        }
+        _ => {
+            let json =
+                env::args_os().take_while(|argument| argument != "--").any(|argument| argument == "--json");
+            Report::new(json, false).failure(&Failure::usage(message(error)))
+        }
+    }
+}
+
+/// Turns clap's message into one line, and hides the passwords of misplaced URLs.
+fn message(error: &clap::Error) -> String {
+    let text = masked(error.render().to_string());
+    let (text, usage) = text.split_once("\n\nUsage:").unwrap_or((&text, ""));
+    // After the program's name comes the subcommand, or something in brackets.
+    let command =
+        usage.split_whitespace().nth(1).filter(|word| word.starts_with(|c: char| c.is_ascii_lowercase()));
+    let command = command.map(|command| format!("{command} ")).unwrap_or_default();
+    let text = text.split("\n\nFor more information").next().unwrap_or_default();
+    let text = text.strip_prefix("error: ").unwrap_or(text).replace("\n  tip: ", "\n\ntip: ");
+    let paragraphs =
+        text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes nothing but a name has a use for that.
+    let takes_command = ["", "run ", "lead ", "once "].contains(&&*command);
+    let is_mistyped = takes_command || text.contains("tip: a similar");
+    let paragraphs = paragraphs.filter_map(|paragraph| match paragraph.starts_with("tip: to pass '-") {
+        false => Some(paragraph),
+        true if is_mistyped => None,
+        true => Some("write -- before a name that begins with -".to_owned()),
+    });
+    let paragraphs: Vec<String> = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect();
+    format!("{} (see redsync {command}--help)", paragraphs.join("; "))
+}
+
+/// Hides everything in `text` that may be a password, in whichever argument it stands.
+pub(crate) fn masked(mut text: String) -> String {
+    for argument in env::args_os().skip(1) {
+        let argument = argument.to_string_lossy();
+        let value = argument.split_once('=').map_or("", |(_, value)| value);
+        for suspect in [argument.as_ref(), value] {
+            // A connection string, or a password that is an option of another program.
+            let is_option =
+                suspect.contains('=') && (suspect.contains(',') || suspect.to_lowercase().contains("pas"));
+            if is_option || suspect.contains('@') || suspect.contains("://") {
+                text = text.replace(suspect, &redacted(suspect));
+            }
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_definitions_are_sound() {
+        Cli::command().debug_assert();
+    }
+}
