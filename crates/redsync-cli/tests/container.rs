@@ -111,3 +111,22 @@ fn redsync_reaps_inherited_children_while_it_waits() {
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(143), "{outcome}");
 }
+
+#[test]
+fn redsync_leaves_no_zombie_to_a_first_process_that_reaps_nothing() {
+    let machine = Machine::new();
+    machine.lock("--expiry 1h taken");
+    let script = r#"exec unshare --pid --fork --mount-proc --kill-child sh -c '(
+        for n in 1 2 3 4 5; do
+            $redsync run free true; a=$?
+            $redsync run --try taken true; b=$?
+            $redsync run free ./missing; c=$?
+            $redsync once --every 1h job$n true; d=$?
+            $redsync lead --once free true; e=$?
+        done
+        echo $a $b $c $d $e $(wc -w < /proc/1/task/1/children) > result) & exec sleep 60'"#;
+    let running = Running::start(&mut machine.shell(script));
+    let result = machine.wait_for_file("result");
+    running.signal(Signal::KILL);
+    assert_eq!(result, "0 75 127 0 0 1", "the loop is the only child");
+}

@@ -91,12 +91,12 @@ pub(crate) async fn run_under(
             let job = Job::new(child.group, job_signals, *held.report);
             let ended = supervise(child, job, &held, signals).await;
             if ended.is_ok() {
-                held.watcher.dismiss();
+                held.watcher.dismiss(orphans);
             }
             ended
         }
         Err(failure) => {
-            held.watcher.dismiss();
+            held.watcher.dismiss(orphans);
             Err(failure)
         }
     }

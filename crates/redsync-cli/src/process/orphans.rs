@@ -16,16 +16,23 @@ use crate::process::processes::Process;
 pub(crate) struct Orphans {
     /// The command. `child` reaps it.
     command: Cell<Option<Pid>>,
+    /// A child that got SIGKILL, until it is reaped.
+    killed: Cell<Option<Pid>>,
 }
 
 impl Orphans {
     pub(crate) const fn new() -> Self {
-        Self { command: Cell::new(None) }
+        Self { command: Cell::new(None), killed: Cell::new(None) }
     }
 
     /// Leaves the command to `child`. Call this directly after its start, before any await.
     pub(crate) fn exclude(&self, command: Pid) {
         self.command.set(Some(command));
+    }
+
+    /// Makes redsync wait for a child that got SIGKILL, because the first process of a container may never reap it.
+    pub(crate) fn reap_before_exit(&self, killed: Pid) {
+        self.killed.set(Some(killed));
     }
 
     /// Reaps every child that ends, except the command. Cancel safe.
@@ -39,6 +46,8 @@ impl Orphans {
     }
 
     fn reap_ended(&self) {
+        let is_dying = |killed: &Pid| matches!(waitpid(Some(*killed), WaitOptions::NOHANG), Ok(None));
+        self.killed.set(self.killed.get().filter(is_dying));
         // Skips the search if the command itself has ended: `child` reaps it, and redsync ends soon.
         let is_command = |child| has_ended(WaitId::Pid(child));
         if !has_ended(WaitId::All) || self.command.get().is_some_and(is_command) {
@@ -67,6 +76,14 @@ impl Orphans {
             if child.is_none_or(|child| !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(Some(_)))) {
                 return;
             }
+        }
+    }
+}
+
+impl Drop for Orphans {
+    fn drop(&mut self) {
+        if let Some(killed) = self.killed.get() {
+            let _ = waitpid(Some(killed), WaitOptions::empty());
         }
     }
 }

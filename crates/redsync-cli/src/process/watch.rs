@@ -13,17 +13,18 @@ use std::env;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
 use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::exit::Exit;
 use crate::process::group::Group;
+use crate::process::orphans::Orphans;
 use crate::process::processes::Process;
 use crate::process::remains::{NO_TOKEN, Remains, has_other_rights};
 use crate::report::Report;
@@ -31,7 +32,9 @@ use crate::report::Report;
 /// redsync's end of the pipe. Dropping it without [`dismiss`](Self::dismiss) makes the watcher end the
 /// command.
 pub(crate) struct Watcher {
-    pipe: Option<ChildStdin>,
+    process: Option<Child>,
+    /// True if a command may have started.
+    expects_command: Cell<bool>,
     last_deadline: Cell<Option<Instant>>,
 }
 
@@ -45,24 +48,24 @@ impl Watcher {
             return Self::none();
         }
         let started = this_program().ok_or_else(|| io::ErrorKind::NotFound.into());
-        let pipe = started.and_then(|program| Self::spawn(&program));
-        if let Err(error) = &pipe {
+        let process = started.and_then(|program| Self::spawn(&program));
+        if let Err(error) = &process {
             let message = format!(
                 "cannot start the watcher ({error}): if redsync is killed by SIGKILL, processes of the command may run on"
             );
             report.note("not_watched", &message);
         }
-        Self { pipe: pipe.ok(), last_deadline: Cell::new(None) }
+        Self { process: process.ok(), expects_command: Cell::new(false), last_deadline: Cell::new(None) }
     }
 
     /// No watcher.
     pub(crate) const fn none() -> Self {
-        Self { pipe: None, last_deadline: Cell::new(None) }
+        Self { process: None, expects_command: Cell::new(false), last_deadline: Cell::new(None) }
     }
 
     /// `orphans` reaps the watcher if it ends before redsync.
-    fn spawn(program: &Path) -> io::Result<ChildStdin> {
-        let mut watcher = Command::new(program)
+    fn spawn(program: &Path) -> io::Result<Child> {
+        let watcher = Command::new(program)
             .arg0("redsync")
             .arg(WORD)
             .arg(getpid().as_raw_nonzero().to_string())
@@ -75,15 +78,16 @@ impl Watcher {
             // reach the watcher.
             .process_group(0)
             .spawn()?;
-        let pipe = watcher.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let pipe = watcher.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
         // A stopped watcher must not block redsync.
-        rustix::io::ioctl_fionbio(&pipe, true)?;
-        Ok(pipe)
+        rustix::io::ioctl_fionbio(pipe, true)?;
+        Ok(watcher)
     }
 
     /// Tells the watcher the lock's token. Call this before the command starts: if redsync dies before [`watch`](Self::watch),
     /// the watcher finds the command by its token. Returns false if the watcher has ended.
     pub(crate) fn expect(&self, token: &Token) -> bool {
+        self.expects_command.set(true);
         self.write_bytes(token.as_str().as_bytes().first_chunk().unwrap_or(&NO_TOKEN))
     }
 
@@ -99,9 +103,21 @@ impl Watcher {
         }
     }
 
-    /// Tells the watcher to end without doing anything: the command has ended, has not started, or may run on.
-    pub(crate) fn dismiss(&self) {
-        self.write(DISMISSED);
+    /// Ends the watcher: the command has ended, has not started, or may run on. `orphans` reaps it, so the release need not wait.
+    pub(crate) fn dismiss(mut self, orphans: &Orphans) {
+        if let Some(killed) = self.kill() {
+            orphans.reap_before_exit(killed);
+        }
+    }
+
+    /// Kills the watcher, because after a short command it is still loading. Returns `None` if it has ended already.
+    fn kill(&mut self) -> Option<Pid> {
+        let mut process = self.process.take()?;
+        // An open pipe proves that the pid is still the watcher's. `orphans` may have reaped it long ago.
+        match process.stdin.as_ref()?.write_all(&DISMISSED.to_le_bytes()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => None,
+            _ => process.kill().ok().map(|()| Pid::from_child(&process)),
+        }
     }
 
     fn write(&self, word: u64) {
@@ -110,7 +126,19 @@ impl Watcher {
 
     /// Returns false if the watcher has ended, or has not read for hours.
     fn write_bytes(&self, bytes: &[u8]) -> bool {
-        self.pipe.as_ref().is_none_or(|mut pipe| pipe.write_all(bytes).is_ok())
+        let pipe = self.process.as_ref().and_then(|process| process.stdin.as_ref());
+        pipe.is_none_or(|mut pipe| pipe.write_all(bytes).is_ok())
+    }
+}
+
+/// Leaves no zombie if redsync got no lock.
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        if !self.expects_command.get()
+            && let Some(killed) = self.kill()
+        {
+            let _ = waitpid(Some(killed), WaitOptions::empty());
+        }
     }
 }
 
