@@ -71,7 +71,11 @@ pub(crate) const ENVIRONMENT: Table = &[
         "REDSYNC_NODES",
         "The nodes, unless --node names them. Commas, semicolons, blanks or newlines separate the URLs. In a password, \
          write %2C for a comma. A cloud's connection string works too: HOST:6380,password=PASSWORD,ssl=True. If the variable is set, it must name a node. Without nodes, redsync keeps locks in a \
-         file, for this user on this machine only. `run --node` sets the variable for its command, unless you have set it.",
+         file, for this user on this machine only. `run --node` sets the variable for its command, unless you have named a store, as by a file of nodes.",
+    ),
+    (
+        "REDSYNC_NODES_FILE",
+        "A file to read instead of /etc/redsync/nodes; it must exist. `none` reads no file.",
     ),
     (
         "REDSYNC_MACHINE",
@@ -117,6 +121,11 @@ pub(crate) const ENVIRONMENT: Table = &[
 ];
 
 pub(crate) const FILES: Table = &[
+    (
+        "/etc/redsync/nodes",
+        "The nodes, unless --node, --machine or their variables name a store: one URL on each line. A # at the start or after a \
+         blank begins a comment. If the file is unreadable or names no node, redsync exits with 64. With passwords, use mode 0640.",
+    ),
     (
         "$XDG_STATE_HOME/redsync/locks.db",
         "The locks of this user on this machine, if no nodes are named. Without XDG_STATE_HOME, the file is in \

@@ -121,14 +121,15 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
         _ => None,
     };
     names::report_doubts(&command.names(), report);
-    let opened = nodes::open(&cli.global, owner, report);
+    let expects_nodes = matches!(command, Command::Once(_) | Command::Lead(_));
+    let opened = nodes::open(&cli.global, owner, expects_nodes, report);
     let fleet = match &mut signals {
         Some(signals) => signals.or_signal(opened).await?,
         None => opened.await?,
     };
     // Only commands that take a lock listen for signals.
     if signals.is_some() {
-        last_store::remember(&command.names(), &fleet, nodes::are_named(&cli.global), report);
+        last_store::remember(&command.names(), &fleet, fleet.is_named(&cli.global), report);
     }
     let orphans = Orphans::new();
     let working = async {

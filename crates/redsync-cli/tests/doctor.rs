@@ -30,7 +30,7 @@ fn without_facts(text: &str) -> String {
         }
         _ => format!("{line}\n"),
     };
-    text.lines().map(line).collect()
+    text.trim_start_matches("nodes from REDSYNC_NODES\n").lines().map(line).collect()
 }
 
 /// Runs `doctor --json`. Returns the whole object, and the kinds of all findings on nodes.

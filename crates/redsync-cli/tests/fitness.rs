@@ -125,7 +125,7 @@ fn status_checks_a_single_nodes_uptime_only_with_the_restart_guard() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]).with_restart_guard();
     let plain = machine.redsync(["status", "backup"]);
-    assert_eq!(plain.stdout, format!("backup is free\n  {}\n", server.url()), "{plain}");
+    assert_eq!(plain.stdout, format!("backup is free\n  {} (from REDSYNC_NODES)\n", server.url()), "{plain}");
     let guarded = machine.redsync(["status", "--restart-guard", "on", "backup"]);
     assert!(guarded.stdout.contains("does not vote for another"), "{guarded}");
 }

@@ -16,7 +16,7 @@ fn user_name() -> String {
 
 fn note() -> String {
     format!(
-        "redsync: locking for user {} on this machine only; use --machine for all users, or --node or REDSYNC_NODES for \
+        "redsync: locking for user {} on this machine only; use --machine for all users, or --node, REDSYNC_NODES or /etc/redsync/nodes for \
          several machines\n",
         user_name()
     )
@@ -308,7 +308,7 @@ fn the_store_of_the_machine_and_servers_are_inherited_and_give_way_to_a_variable
     );
     let outcome = privately(&machine, &script);
     let store = "  store of all users of this machine: /run/lock/redsync/locks.db";
-    let server = format!("  {}", server.url());
+    let server = format!("  {} (from REDSYNC_NODES)", server.url());
     assert_eq!(
         outcome.stdout.lines().collect::<Vec<_>>(),
         ["x is free", store, "x is free", store, "x is free", &server],

@@ -22,6 +22,7 @@ mod looking;
 mod loss;
 mod man;
 mod nesting;
+mod nodes_file;
 mod once;
 mod orphans;
 mod queue;

@@ -111,7 +111,7 @@ fn verbose_lists_the_nodes() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let outcome = machine.redsync(["run", "-v", "job", "true"]);
-    let said = format!("redsync: locking on 1 node: {}\n", server.url());
+    let said = format!("redsync: locking on 1 node: {} (from REDSYNC_NODES)\n", server.url());
     assert_eq!((outcome.code, outcome.stderr), (Some(0), said));
 }
 

@@ -12,7 +12,6 @@ use redsync::redis::{Examination, Finding, RedisNode, Severity};
 use redsync::{Builder, Error, NodeError, Redsync, Remedy};
 use serde_json::{Value, json};
 
-use crate::cli::Global;
 use crate::report::{Failure, Report, millis, remedy_name};
 use crate::store::local_store::{LocalStore, ON_A_LOCAL_DISK, network_file_system, on_a_network};
 use crate::store::nodes::{self, Nodes};
@@ -31,9 +30,14 @@ pub(crate) enum Target {
 
 impl Target {
     /// Opens the nodes that all commands use, but connects to none.
-    pub(crate) fn all(given: &Global, report: &Report) -> Result<Vec<Self>, Failure> {
-        let (store, node) = match nodes::nodes(given)? {
-            Nodes::Urls(urls) => return urls.iter().map(|url| Self::open(url.trim())).collect(),
+    pub(crate) fn all(nodes: &Nodes, report: &Report) -> Result<Vec<Self>, Failure> {
+        let (store, node) = match nodes {
+            Nodes::Urls(urls, source) => {
+                return urls
+                    .iter()
+                    .map(|url| Self::open(url.trim()).map_err(|failure| source.locate(failure)))
+                    .collect();
+            }
             Nodes::Machine => LocalStore::of_this_machine(),
             Nodes::User => {
                 let store = LocalStore::of_this_user(report)?;

@@ -15,11 +15,13 @@ use crate::cli::Global;
 use crate::commands::checkup::{Checkup, Target, finding_in_json, finding_in_text};
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
-use crate::store::nodes;
+use crate::store::nodes::{self, Nodes, Source};
 use crate::text::duration::in_words;
 
 pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
-    let targets = Target::all(given, report)?;
+    let named = nodes::nodes(given)?;
+    let source = if let Nodes::Urls(_, source) = &named { Some(source.to_string()) } else { None };
+    let targets = Target::all(&named, report)?;
     let restart_guard = nodes::restart_guard(given)?.unwrap_or(targets.len() > 1);
     // The expiry of the next client is unknown. Assumes the default.
     let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
@@ -33,20 +35,30 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     let mut nodes: Vec<Checkup> = checked.into_iter().map(|(_, node)| node).collect();
 
     let has_duplicates = find_duplicates(&mut nodes);
-    let mut own_clock = Vec::from_iter(compare_clocks(&mut nodes));
+    let mut this_machine = Vec::from_iter(compare_clocks(&mut nodes));
     if nodes.iter().any(|node| !node.is_store) {
-        own_clock.extend(fast_slewing(&chrony_settings()));
+        this_machine.extend(fast_slewing(&chrony_settings()));
     }
-    let (exit, verdict) = if has_duplicates { refused() } else { verdict(&nodes) };
+    let (mut exit, verdict) = if has_duplicates { refused() } else { verdict(&nodes) };
+    if let Nodes::Urls(urls, Source::File(file)) = &named
+        && let Some(warning) = file.exposed_password(urls)
+    {
+        this_machine.insert(0, warning);
+        if exit == Exit::Success {
+            exit = Exit::Failure;
+        }
+    }
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || exit != Exit::Success {
-        let text = in_text(&nodes, &own_clock, &verdict, report.quiet);
+        let heading = source.as_ref().map(|source| format!("nodes from {source}\n")).unwrap_or_default();
+        let text = heading + &in_text(&nodes, &this_machine, &verdict, report.quiet);
         report.result(text, || {
             json!({
                 "can_lock": matches!(exit, Exit::Success | Exit::Failure),
                 "message": verdict,
+                "nodes_from": source,
                 "nodes": nodes.iter().map(Checkup::in_json).collect::<Value>(),
-                "findings": own_clock.iter().map(finding_in_json).collect::<Value>(),
+                "findings": this_machine.iter().map(finding_in_json).collect::<Value>(),
             })
         })?;
     }
@@ -54,12 +66,14 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
 }
 
 /// With `quiet`, leaves out everything that is no warning.
-fn in_text(nodes: &[Checkup], own_clock: &[Finding], verdict: &str, quiet: bool) -> String {
+fn in_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
     let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
     let mut blocks: Vec<String> = nodes.iter().filter(is_shown).map(ToString::to_string).collect();
-    if !quiet && !own_clock.is_empty() {
+    let mut findings =
+        this_machine.iter().filter(|finding| !quiet || finding.severity >= Severity::Warning).peekable();
+    if findings.peek().is_some() {
         blocks.push("this machine".to_owned());
-        blocks.extend(own_clock.iter().map(finding_in_text));
+        blocks.extend(findings.map(finding_in_text));
     }
     blocks.push(verdict.to_owned());
     blocks.join("\n")

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::cli::{Global, Switch};
 use crate::store::node_list::{self, MACHINE, NODES};
+use crate::store::nodes_file::NodesFile;
 use crate::store::origin::Origin;
 
 pub(crate) const VARIABLE: &str = "REDSYNC_INHERITED";
@@ -47,9 +48,9 @@ impl Inherited {
     }
 }
 
-/// True if the user has chosen a store by the variable that redsync did not set.
+/// True if the user has chosen a store by the variable that redsync did not set, or by a file.
 fn is_set_beside(variable: &str) -> bool {
-    is_set(if variable == MACHINE { NODES } else { MACHINE })
+    is_set(if variable == MACHINE { NODES } else { MACHINE }) || NodesFile::find().is_some()
 }
 
 pub(crate) fn is_set(variable: &str) -> bool {

@@ -60,9 +60,9 @@ impl LocalStore {
         (Self { path: node.path().to_owned(), scope: Scope::Machine }, node)
     }
 
-    /// Prints whom this store's locks exclude, and whether its disk is unfit: once for each store, and always with `--verbose`.
-    pub(crate) fn report_scope(&self, report: &Report) {
-        if report.verbose || !report.quiet && self.is_first_use() {
+    /// Prints whom this store's locks exclude, and whether its disk is unfit: once for each store, or with `each_time` and `--verbose` always.
+    pub(crate) fn report_scope(&self, each_time: bool, report: &Report) {
+        if report.verbose || !report.quiet && (self.is_first_use() || each_time) {
             report.note("local_only", &self.scope_note());
             if let Some(system) = self.path.parent().and_then(network_file_system) {
                 report.note(
@@ -76,7 +76,7 @@ impl LocalStore {
     fn scope_note(&self) -> String {
         match self.scope {
             Scope::User => format!(
-                "locking for user {} on this machine only; use --machine for all users, or --node or REDSYNC_NODES for \
+                "locking for user {} on this machine only; use --machine for all users, or --node, REDSYNC_NODES or /etc/redsync/nodes for \
                  several machines",
                 user_name(Uid::effective())
             ),

@@ -5,4 +5,5 @@ pub(crate) mod last_store;
 pub(crate) mod local_store;
 pub(crate) mod node_list;
 pub(crate) mod nodes;
+pub(crate) mod nodes_file;
 pub(crate) mod origin;

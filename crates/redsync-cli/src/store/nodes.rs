@@ -1,6 +1,8 @@
-//! The nodes: from the command line, the environment, or a store on this machine.
+//! The nodes: from the command line, the environment, a file, or a store on this machine.
 
 use std::env;
+use std::fmt;
+use std::path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -11,8 +13,9 @@ use serde_json::json;
 use crate::cli::{Global, Switch};
 use crate::report::{Failure, Report, millis};
 use crate::store::inherited::{self, Inherited};
-use crate::store::local_store::LocalStore;
+use crate::store::local_store::{LocalStore, Scope};
 use crate::store::node_list::{self, MACHINE, NODES};
+use crate::store::nodes_file::{self, NodesFile};
 use crate::store::origin::Origin;
 use crate::text::duration;
 
@@ -23,6 +26,8 @@ pub(crate) struct Fleet {
     addresses: Vec<String>,
     /// The store on this machine, if no nodes are named.
     store: Option<LocalStore>,
+    /// `None` for a store on this machine.
+    source: Option<Source>,
     /// True if all nodes are files on this machine.
     is_local: bool,
     /// How long a majority of several nodes took to answer at the start.
@@ -40,15 +45,49 @@ const CONFIRM_GRANTS: &str = "REDSYNC_CONFIRM_GRANTS";
 
 /// The place of the locks.
 pub(crate) enum Nodes {
-    Urls(Vec<String>),
+    Urls(Vec<String>, Source),
     /// The store of all users of this machine.
     Machine,
     /// The store of this user.
     User,
 }
 
-/// Opens the nodes from the command line, else from the environment, else the store on this machine.
-pub(crate) async fn open(given: &Global, owner: Option<&str>, report: &Report) -> Result<Fleet, Failure> {
+/// What names the nodes.
+pub(crate) enum Source {
+    CommandLine,
+    Environment,
+    File(NodesFile),
+}
+
+impl Source {
+    /// Adds the file's path to a failure about an address, because the user may not know of the file.
+    pub(crate) fn locate(&self, failure: Failure) -> Failure {
+        match self {
+            Self::File(_) => failure.with(&format!(" (nodes from {self})")),
+            Self::CommandLine | Self::Environment => failure,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CommandLine => f.write_str("--node"),
+            Self::Environment => f.write_str(NODES),
+            Self::File(file) => write!(f, "{}", file.path.display()),
+        }
+    }
+}
+
+/// Opens the nodes from the command line, else from the environment, else from the file, else the store on this machine.
+///
+/// `expects_nodes` is true for a command whose purpose is to coordinate several machines.
+pub(crate) async fn open(
+    given: &Global,
+    owner: Option<&str>,
+    expects_nodes: bool,
+    report: &Report,
+) -> Result<Fleet, Failure> {
     let nodes = nodes(given)?;
     let restart_guard = restart_guard(given)?;
     let mut builder = Redsync::builder();
@@ -65,7 +104,11 @@ pub(crate) async fn open(given: &Global, owner: Option<&str>, report: &Report) -
         builder = builder.owner(owner);
     }
     let (store, node) = match nodes {
-        Nodes::Urls(urls) => return open_urls(&urls, builder, report).await,
+        Nodes::Urls(urls, source) => {
+            let fleet =
+                open_urls(&urls, &source, builder, report).await.map_err(|failure| source.locate(failure))?;
+            return Ok(Fleet { source: Some(source), ..fleet });
+        }
         Nodes::Machine => LocalStore::of_this_machine(),
         Nodes::User => {
             let store = LocalStore::of_this_user(report)?;
@@ -73,14 +116,14 @@ pub(crate) async fn open(given: &Global, owner: Option<&str>, report: &Report) -
             (store, node)
         }
     };
-    store.report_scope(report);
+    store.report_scope(expects_nodes && store.scope == Scope::User, report);
     open_store(store, node, builder)
 }
 
 fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Fleet, Failure> {
     let redsync = builder.nodes(node).build()?;
     let addresses = vec![format!("sqlite://{}", store.path.display())];
-    Ok(Fleet { redsync, addresses, store: Some(store), is_local: true, answer_time: None })
+    Ok(Fleet { redsync, addresses, store: Some(store), source: None, is_local: true, answer_time: None })
 }
 
 /// Returns this user's store for a lease that is from there, if the command has only inherited other nodes.
@@ -93,7 +136,12 @@ pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Optio
     open_store(store, node, Redsync::builder()).ok().filter(|own| own.origin() == origin)
 }
 
-async fn open_urls(urls: &[String], mut builder: Builder, report: &Report) -> Result<Fleet, Failure> {
+async fn open_urls(
+    urls: &[String],
+    source: &Source,
+    mut builder: Builder,
+    report: &Report,
+) -> Result<Fleet, Failure> {
     for url in urls {
         refuse_memory(url)?;
         builder = builder.urls([url]);
@@ -104,9 +152,9 @@ async fn open_urls(urls: &[String], mut builder: Builder, report: &Report) -> Re
         1 => "locking on 1 node".to_owned(),
         _ => format!("locking on {size} nodes, of which {} must agree", size / 2 + 1),
     };
-    report.detail("nodes", &format!("{quorum}: {}", addresses.join(", ")));
+    report.detail("nodes", &format!("{quorum}: {} (from {source})", addresses.join(", ")));
     let (redsync, is_local) = (builder.build()?, are_files(urls));
-    let mut fleet = Fleet { redsync, addresses, store: None, is_local, answer_time: None };
+    let mut fleet = Fleet { redsync, addresses, store: None, source: None, is_local, answer_time: None };
     fleet.refuse_duplicates().await?;
     Ok(fleet)
 }
@@ -148,7 +196,15 @@ impl Fleet {
 
     /// Where redsync looks for locks, for messages.
     pub(crate) fn place(&self) -> String {
-        self.store.as_ref().map_or_else(|| self.addresses.join(", "), LocalStore::in_words)
+        match &self.source {
+            Some(source) => format!("{} (from {source})", self.addresses.join(", ")),
+            None => self.store.iter().map(LocalStore::in_words).collect(),
+        }
+    }
+
+    /// True if the user has named these nodes, or this store.
+    pub(crate) fn is_named(&self, given: &Global) -> bool {
+        Inherited::by(given).is_none() && self.store.as_ref().is_none_or(|store| store.scope != Scope::User)
     }
 
     /// Adds to `failure` where redsync has looked for the lock.
@@ -202,11 +258,6 @@ impl Fleet {
     }
 }
 
-/// True if the user has named the nodes of this command, or its store.
-pub(crate) fn are_named(given: &Global) -> bool {
-    Inherited::by(given).is_none() && !matches!(nodes(given), Ok(Nodes::User))
-}
-
 /// Fails for a node that no other command could see.
 pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     if !url.trim_start().to_ascii_lowercase().starts_with("memory:") {
@@ -229,7 +280,7 @@ pub(crate) fn restart_guard(given: &Global) -> Result<Option<bool>, Failure> {
     Ok(switch.map(|switch| switch == Switch::On))
 }
 
-/// The command line overrides the environment. Contradictory variables are an error.
+/// The command line overrides the environment, and the environment the file. Contradictory variables are an error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match (given.nodes.is_empty(), given.machine) {
         (false, true) => return Err(Failure::usage("--machine and --node cannot be used together")),
@@ -238,20 +289,32 @@ pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
                 Ok(url) => Ok(url.to_owned()),
                 Err(reason) => Err(Failure::usage(format!("--node {}: {reason}", redacted(text)))),
             };
-            return given.nodes.iter().map(one).collect::<Result<_, _>>().map(Nodes::Urls);
+            return given
+                .nodes
+                .iter()
+                .map(one)
+                .collect::<Result<_, _>>()
+                .map(|urls| Nodes::Urls(urls, Source::CommandLine));
         }
         (true, true) => return Ok(Nodes::Machine),
         (true, false) => {}
     }
     let inherited = Inherited::from_environment().map(|inherited| inherited.variable);
+    let is_users = |variable: &str| inherited != Some(variable) && inherited::is_set(variable);
+    if !is_users(NODES)
+        && !is_users(MACHINE)
+        && let Some(file) = NodesFile::find()
+    {
+        return Ok(Nodes::Urls(file.read()?, Source::File(file)));
+    }
     match (urls_from_environment()?, machine_from_environment()?) {
         // The variable that redsync set gives way to the user's own.
         (Some(_), true) if inherited == Some(NODES) => Ok(Nodes::Machine),
-        (Some(urls), true) if inherited == Some(MACHINE) => Ok(Nodes::Urls(urls)),
+        (Some(urls), true) if inherited == Some(MACHINE) => Ok(Nodes::Urls(urls, Source::Environment)),
         (Some(_), true) => Err(Failure::usage(format!(
             "{NODES} and {MACHINE} are both set; unset one of them, or use --node or --machine"
         ))),
-        (Some(urls), false) => Ok(Nodes::Urls(urls)),
+        (Some(urls), false) => Ok(Nodes::Urls(urls, Source::Environment)),
         (None, true) => Ok(Nodes::Machine),
         (None, false) => Ok(Nodes::User),
     }
@@ -259,8 +322,14 @@ pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
 
 /// The variables to set for the command of `run` with these arguments. Those with `None` are to be removed.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
+    // The command reads the file itself, so no password enters its environment. It may change its directory first.
+    if let Some(file) = NodesFile::find() {
+        let absolute = path::absolute(&file.path).ok().filter(|absolute| *absolute != file.path);
+        let absolute = absolute.and_then(|path| path.into_os_string().into_string().ok());
+        return Vec::from_iter(absolute.map(|path| (nodes_file::VARIABLE, Some(path))));
+    }
     let (variable, other, value) = match nodes(given) {
-        Ok(Nodes::Urls(urls)) if !given.nodes.is_empty() => {
+        Ok(Nodes::Urls(urls, Source::CommandLine)) => {
             let value = urls.join(",");
             // An address that the variable cannot hold is not passed on.
             if node_list::split(&value).as_deref() != Ok(&urls.iter().map(String::as_str).collect::<Vec<_>>())

@@ -85,8 +85,8 @@ fn from_stdin() -> Result<String, Failure> {
     }
 }
 
-/// Decodes UTF-8 or UTF-16, which a Windows shell writes for `>`. A lease is ASCII, so zeros tell them apart.
-fn decoded(bytes: &[u8]) -> Option<String> {
+/// Decodes UTF-8 or UTF-16, which a Windows shell writes for `>`. The text begins with ASCII, so zeros tell them apart.
+pub(crate) fn decoded(bytes: &[u8]) -> Option<String> {
     let from_16_bits = |unit: fn([u8; 2]) -> u16| {
         // The second half of a line end is still to be read.
         let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();

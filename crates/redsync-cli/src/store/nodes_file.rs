@@ -1,0 +1,128 @@
+//! The file that names the nodes of a machine, for commands that have no environment, as under cron.
+//!
+//! Only the absence of the default file leads to the local store. Any other fault is an error, because a local lock would not exclude
+//! other machines.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use redsync::redis::{Finding, Severity};
+
+use crate::report::Failure;
+use crate::store::node_list;
+use crate::text::lease_text::decoded;
+
+/// A file with one address on each line.
+pub(crate) struct NodesFile {
+    pub(crate) path: PathBuf,
+}
+
+impl NodesFile {
+    /// Returns the file that redsync has to read if nothing else names the nodes.
+    pub(crate) fn find() -> Option<Self> {
+        match env::var_os(VARIABLE) {
+            Some(path) => (path != "none").then(|| Self { path: path.into() }),
+            None => may_exist(Path::new(DEFAULT)).then(|| Self { path: DEFAULT.into() }),
+        }
+    }
+
+    /// Returns the addresses, at least one. An error quotes nothing from the file.
+    pub(crate) fn read(&self) -> Result<Vec<String>, Failure> {
+        let path = self.path.to_string_lossy();
+        let mut bytes = Vec::new();
+        if let Err(error) =
+            File::open(&self.path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes))
+        {
+            return Err(Failure::usage(match error.kind() {
+                ErrorKind::PermissionDenied => {
+                    format!("cannot read the nodes in {path}: {error}; add this user to the file's group")
+                }
+                // An address in the place of the path may contain a password.
+                _ if path.is_empty() || path.contains([':', '=']) => {
+                    format!("{VARIABLE} names no readable file; set it to a path, or to none")
+                }
+                _ => format!("cannot read the nodes in {path}: {error}"),
+            }));
+        }
+        addresses(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
+    }
+
+    /// Finds that all users can read a password among `urls`, the addresses in this file.
+    pub(crate) fn exposed_password(&self, urls: &[String]) -> Option<Finding> {
+        let has_password = |url: &String| {
+            let login = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+            login.is_some_and(|(login, _)| !login.starts_with('/'))
+                || ["password=", "pass="].iter().any(|name| url.to_ascii_lowercase().contains(name))
+        };
+        let is_public = fs::metadata(&self.path).ok()?.mode() & 0o004 != 0;
+        (is_public && urls.iter().any(has_password)).then(|| {
+            let path = self.path.display();
+            Finding::new(
+                Severity::Warning,
+                "readable_password",
+                format!("all users can read the passwords in {path}"),
+            )
+            .with_fix(format!("give it the group of the users that lock, and chmod 0640 {path}"))
+        })
+    }
+}
+
+/// True unless the file is certainly absent. A link without a target counts, and so does a directory that this user cannot search.
+fn may_exist(path: &Path) -> bool {
+    match fs::symlink_metadata(path).map_err(|error| error.kind()) {
+        Err(ErrorKind::NotFound) => {
+            path.parent().is_some_and(|parent| parent.is_symlink() && !parent.exists())
+        }
+        Err(ErrorKind::NotADirectory) => false,
+        _ => true,
+    }
+}
+
+fn addresses(bytes: &[u8]) -> Result<Vec<String>, String> {
+    if bytes.len() as u64 > MAX_BYTES {
+        return Err(format!("it is longer than {} KiB, so it is no list of nodes", MAX_BYTES / 1024));
+    }
+    // A comment may be in any encoding.
+    let text = decoded(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
+    let mut addresses = Vec::new();
+    for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
+        let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
+        let line =
+            marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace)).unwrap_or(line);
+        if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+            return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
+        }
+        let found = node_list::split(line).map_err(|reason| format!("line {number}: {reason}"))?;
+        addresses.extend(found.into_iter().map(str::to_owned));
+    }
+    if addresses.is_empty() {
+        return Err("it names no node; write one URL on each line, such as redis://HOST".to_owned());
+    }
+    Ok(addresses)
+}
+
+pub(crate) const VARIABLE: &str = "REDSYNC_NODES_FILE";
+
+const DEFAULT: &str = "/etc/redsync/nodes";
+
+const MAX_BYTES: u64 = 64 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_link_without_a_target_is_not_an_absent_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        fs::write(path("file"), "").unwrap();
+        symlink("missing", path("link")).unwrap();
+        assert_eq!(["file", "link", "link/nodes"].map(|name| may_exist(&path(name))), [true; 3]);
+        assert_eq!(["missing", "missing/nodes", "file/nodes"].map(|name| may_exist(&path(name))), [false; 3]);
+    }
+}
