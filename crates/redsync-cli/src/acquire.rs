@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use redsync::inspect::{Inspection, LockState};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
-use redsync::{Error, Guard, Guards, LockOptions, NodeError, Permit, Wait};
+use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -121,17 +121,19 @@ pub(crate) async fn acquire_slots(
     wait.until(acquiring, signals, report).await
 }
 
-fn refused(error: Error, args: &AcquireArgs, began: Instant) -> Failure {
+fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
+    let args = wait.args;
     let waited = began.elapsed();
     let will_vote = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(_), .. });
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
-    let advice = fence::advice(&error);
+    let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
+    let advice = fence::advice(&error).or_else(|| wait.advice_on_at_least().filter(|_| is_withheld));
     let failure = Failure::from(error);
     if let Some(advice) = advice {
-        return failure.with(&advice);
+        return failure.advising(&advice);
     }
     if args.gives_up_at_once() && will_pass {
-        return failure.with(" (without --try, redsync waits)");
+        return failure.advising(" (without --try, redsync waits)");
     }
     if failure.exit != Exit::Taken {
         return failure;
@@ -214,12 +216,25 @@ impl<'a> Waiting<'a> {
 
     /// Returns the longest time that restarted nodes do not vote, if the restart guard is on: as long as this lock may stay closed.
     fn restart_guard(&self) -> Option<Duration> {
-        let lease = self.args.expiry().saturating_add(self.args.lock_delay.unwrap_or_default());
         let at_least = match self.keeping {
             Keeping::Renewed { at_least, .. } => at_least.unwrap_or_default(),
             Keeping::UntilExpiry => Duration::ZERO,
         };
-        self.fleet.restart_guard_for(lease.max(at_least))
+        self.fleet.restart_guard_for(self.lease().max(at_least))
+    }
+
+    /// Returns the end of a message about restarted nodes, if `--at-least` keeps them from voting for longer.
+    fn advice_on_at_least(&self) -> Option<String> {
+        let guard = self.restart_guard().filter(|guard| *guard > self.lease())?;
+        Some(format!(
+            "; because of --at-least, a restarted node does not vote for {}: for a periodic job, use `redsync once`",
+            in_words(guard)
+        ))
+    }
+
+    /// Returns how long the nodes keep a lease.
+    fn lease(&self) -> Duration {
+        self.args.expiry().saturating_add(self.args.lock_delay.unwrap_or_default())
     }
 
     fn options(&self) -> Result<LockOptions, Failure> {
@@ -263,7 +278,7 @@ impl<'a> Waiting<'a> {
         let locked = async {
             tokio::select! {
                 biased;
-                locked = locking => locked.map_err(|error| refused(error, self.args, began)),
+                locked = locking => locked.map_err(|error| refused(error, self, began)),
                 never = self.show_progress(report) => match never {},
             }
         };
@@ -318,7 +333,8 @@ impl<'a> Waiting<'a> {
                     withheld.filter(|withheld| !has_reported_withheld && withheld.is_in_the_way());
                 if let Some(withheld) = in_the_way {
                     has_reported_withheld = true;
-                    let message = format!("waiting for lock {name:?}: {withheld}");
+                    let advice = self.advice_on_at_least().unwrap_or_default();
+                    let message = format!("waiting for lock {name:?}: {withheld}{advice}");
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);
@@ -393,6 +409,10 @@ impl<'a> Waiting<'a> {
             }
             LockState::Held(holder) if holder.token() != token => {
                 format!("{place}{}", held::in_few_words(&holder))
+            }
+            // The reason comes first, because a terminal cuts off the rest.
+            _ if withheld.is_in_the_way() && self.advice_on_at_least().is_some() => {
+                format!("because of --at-least (see `redsync once`), {withheld}")
             }
             _ if withheld.is_in_the_way() => withheld.to_string(),
             // `Held` here means that this client has just got the lock.

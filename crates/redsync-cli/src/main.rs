@@ -191,7 +191,7 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
         };
         fleet.redsync.drain(within).await;
     }
-    outcome
+    outcome.map_err(|failure| fleet.advise(failure))
 }
 
 /// What the runtime, the local store and the start of a command need. Each node needs one more, and reports

@@ -41,7 +41,7 @@ impl Report {
     /// exit code, as with flock(1).
     pub(crate) fn failure(&self, failure: &Failure) -> Exit {
         let is_silent = self.quiet && matches!(failure.exit, Exit::Taken | Exit::Conflict(_));
-        if let Some(Explanation { kind, message, nodes, remedy, facts }) =
+        if let Some(Explanation { kind, message, nodes, remedy, facts, .. }) =
             failure.explanation.as_ref().filter(|_| !is_silent)
         {
             if self.json {
@@ -110,12 +110,17 @@ struct Explanation {
     remedy: Option<&'static str>,
     /// Further members of the JSON.
     facts: Vec<(&'static str, Value)>,
+    /// True if the nodes gave no quorum, and the message names no next step yet.
+    needs_doctor: bool,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Self {
         let (message, nodes, facts) = (message.into(), Vec::new(), Vec::new());
-        Self { exit, explanation: Some(Explanation { kind, message, nodes, remedy: None, facts }) }
+        Self {
+            exit,
+            explanation: Some(Explanation { kind, message, nodes, remedy: None, facts, needs_doctor: false }),
+        }
     }
 
     /// A failure without a message, for a signal: its sender knows the reason.
@@ -152,6 +157,19 @@ impl Failure {
         self
     }
 
+    /// True if `redsync doctor` is the next step.
+    pub(crate) fn needs_doctor(&self) -> bool {
+        self.explanation.as_ref().is_some_and(|explanation| explanation.needs_doctor)
+    }
+
+    /// Ends the message with the next step.
+    pub(crate) fn advising(mut self, step: &str) -> Self {
+        if let Some(explanation) = &mut self.explanation {
+            explanation.needs_doctor = false;
+        }
+        self.with(step)
+    }
+
     /// Appends `more` to the message.
     pub(crate) fn with(mut self, more: &str) -> Self {
         if let Some(explanation) = &mut self.explanation {
@@ -184,6 +202,7 @@ impl From<Error> for Failure {
                 nodes,
                 remedy,
                 facts: Vec::new(),
+                needs_doctor: needs_doctor(&error),
             }),
         }
     }
@@ -194,6 +213,18 @@ impl From<InvalidLease> for Failure {
         Self::usage(invalid.to_string())
     }
 }
+
+/// Returns `error` as the end of a warning, with the next step if the nodes gave no quorum.
+pub(crate) fn with_next_step(error: &Error) -> String {
+    format!("{error}{}", if needs_doctor(error) { RUN_DOCTOR } else { "" })
+}
+
+/// True if no quorum answered. Missing permissions are an exception: their message ends with a command to copy.
+fn needs_doctor(error: &Error) -> bool {
+    error.kind() == ErrorKind::NoQuorum && !error.to_string().contains("ACL SETUSER")
+}
+
+pub(crate) const RUN_DOCTOR: &str = "; run `redsync doctor`";
 
 const READER_HAS_ENDED: &str = "cannot write to stdout: its reader has ended";
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::Machine;
-use redsync_testkit::RedisServer;
+use crate::support::{Machine, SOON};
+use redsync_testkit::{RedisServer, servers, wait_until};
 
 #[test]
 fn at_least_keeps_the_lock_closed_after_a_short_command() {
@@ -34,4 +34,17 @@ fn the_lock_is_free_at_once_if_the_command_does_not_start() {
     assert_eq!(missing.code, Some(127), "{missing}");
     let next = machine.run_sh("-q --try report", "true");
     assert_eq!(next.code, Some(0), "{next}");
+}
+
+#[test]
+fn redsync_says_that_at_least_is_why_restarted_nodes_do_not_vote() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let names_both = |text: &str| text.contains("because of --at-least") && text.contains("`redsync once`");
+    let refused = machine.run_sh("--try --expiry 1m --at-least 1h report", "true");
+    assert!(refused.code == Some(69) && names_both(&refused.stderr), "{refused}");
+    let by_expiry = machine.run_sh("--try --expiry 1h --at-least 1m other", "true");
+    assert!(by_expiry.code == Some(69) && !names_both(&by_expiry.stderr), "{by_expiry}");
+    let waiter = machine.start_sh("--at-least 1h third", "true");
+    wait_until("the waiter says why", SOON, || names_both(&waiter.stderr()));
 }

@@ -35,7 +35,7 @@ pub(crate) async fn lead(
         let guard = match campaign(fleet, args, signals, report).await {
             // An outage of the nodes ends no candidate.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
-                report.failure(&failure);
+                report.failure(&fleet.advise(failure));
                 wait(Pause::SHORTEST, signals).await?;
                 continue;
             }

@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::process::orphans::Orphans;
 use crate::process::run_lock::{MaxHold, RunLock};
 use crate::process::signals::Signals;
-use crate::report::{Failure, Report, millis};
+use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::held;
 use crate::show::moment::{ago, now_in_millis};
 use crate::store::nodes::Fleet;
@@ -66,7 +66,7 @@ pub(crate) async fn once(
         Ok(()) => release(guards, run, &ended).await,
         Err(error) => {
             let name = &run.name;
-            let message = format!("{name:?} has succeeded, but may run again: {error}");
+            let message = format!("{name:?} has succeeded, but may run again: {}", with_next_step(&error));
             report.warning("not_recorded", &message);
             Ok(())
         }
@@ -91,7 +91,7 @@ fn refused(error: Error) -> Failure {
     let is_unknown = error.nodes().iter().any(|node| matches!(node, NodeError::Withheld { .. }));
     let failure = Failure::from(error);
     match is_unknown {
-        true => failure.with("; they may have forgotten that the command has run: --unknown run runs it now, --unknown skip does not"),
+        true => failure.advising("; they may have forgotten that the command has run: --unknown run runs it now, --unknown skip does not"),
         false => failure,
     }
 }

@@ -17,7 +17,7 @@ use crate::process::orphans::Orphans;
 use crate::process::run_lock::{MaxHold, RunLock, cause, until_left};
 use crate::process::signals::{JobSignals, Signals};
 use crate::process::watch::Watcher;
-use crate::report::{Failure, Report};
+use crate::report::{Failure, Report, with_next_step};
 use crate::store::nodes::Fleet;
 
 pub(crate) async fn run(
@@ -135,7 +135,10 @@ pub(crate) async fn exit(
             let name = error.name().map_or(&*args.name, LockName::as_str);
             report.warning(
                 "not_released",
-                &format!("the command has ended, but lock {name:?} may stay taken until it expires: {error}"),
+                &format!(
+                    "the command has ended, but lock {name:?} may stay taken until it expires: {}",
+                    with_next_step(&error)
+                ),
             );
             Ok(Exit::Command(status))
         }

@@ -204,7 +204,7 @@ impl Ending {
         };
         let cause = match (&self.max_hold, self.in_time) {
             (Some(_), _) => String::new(),
-            (None, true) => lost.cause().map(|cause| format!(": {cause}")).unwrap_or_default(),
+            (None, true) => lost.cause().map(|_| format!(": {}", cause(lost))).unwrap_or_default(),
             (None, false) => format!(": {}", cause(lost)),
         };
         format!("{why}, {what}{cause}")

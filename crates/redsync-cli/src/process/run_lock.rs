@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::cli::{OnLost, RunArgs};
 use crate::process::watch::Watcher;
-use crate::report::{Failure, Report};
+use crate::report::{Failure, Report, with_next_step};
 
 /// The lock that a command runs under, or several locks.
 pub(crate) struct RunLock<'a> {
@@ -174,8 +174,6 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
 
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
 pub(crate) fn cause(lost: &Lost) -> String {
-    lost.cause().map_or_else(
-        || "it expired while redsync or the machine was suspended".to_owned(),
-        ToString::to_string,
-    )
+    lost.cause()
+        .map_or_else(|| "it expired while redsync or the machine was suspended".to_owned(), with_next_step)
 }

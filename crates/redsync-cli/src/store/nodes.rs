@@ -11,7 +11,7 @@ use redsync::{Builder, Error, Lease, LockOptions, Mutex, Redsync};
 use serde_json::json;
 
 use crate::cli::{Global, Switch};
-use crate::report::{Failure, Report, millis};
+use crate::report::{Failure, RUN_DOCTOR, Report, millis};
 use crate::store::inherited::{self, Inherited};
 use crate::store::local_store::{LocalStore, Scope};
 use crate::store::node_list::{self, MACHINE, NODES};
@@ -210,6 +210,19 @@ impl Fleet {
     /// Adds to `failure` where redsync has looked for the lock.
     pub(crate) fn asked(&self, failure: Failure) -> Failure {
         failure.with(&format!("; redsync asked {}", self.place())).fact("asked", json!(self.addresses))
+    }
+
+    /// Adds the source of the nodes and the next step to a failure without a quorum.
+    pub(crate) fn advise(&self, failure: Failure) -> Failure {
+        if !failure.needs_doctor() {
+            return failure;
+        }
+        failure.advising(&match (&self.source, &self.store) {
+            (Some(Source::CommandLine), _) => format!("{RUN_DOCTOR} with the same --node"),
+            (Some(source), _) => format!("; the nodes are from {source}{RUN_DOCTOR}"),
+            (None, Some(LocalStore { scope: Scope::Machine, .. })) => format!("{RUN_DOCTOR} with --machine"),
+            (None, _) => RUN_DOCTOR.to_owned(),
+        })
     }
 
     /// Where the leases of these nodes are from.
