@@ -12,7 +12,7 @@ use redsync::inspect::{Inspection, LockState};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::{AcquireArgs, RunArgs};
 use crate::exit::Exit;
@@ -23,6 +23,7 @@ use crate::show::fence;
 use crate::show::held;
 use crate::show::moment::now_in_millis;
 use crate::show::queue::{Place, Queue};
+use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
 use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
 use crate::store::origin::Origin;
@@ -118,7 +119,22 @@ pub(crate) async fn acquire_slots(
             false => semaphore.fenced().acquire_many(permits).await.map(|permit| permit.into_guards().into()),
         }
     };
-    wait.until(acquiring, signals, report).await
+    let failure = match wait.until(acquiring, signals, report).await {
+        // A single attempt does not need the lock `name`.
+        Err(failure)
+            if matches!(failure.exit, Exit::Taken | Exit::Conflict(_)) && !args.gives_up_at_once() =>
+        {
+            failure
+        }
+        outcome => return outcome,
+    };
+    let holder = timeout(LOOK_INTERVAL, plain_holder(fleet, name)).await.ok().flatten();
+    Err(match holder.filter(|holder| !wait.tokens.has(holder.token())) {
+        Some(holder) => failure.saying(format!(
+            "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}; pass --slots everywhere, or use two names"
+        )),
+        None => failure,
+    })
 }
 
 fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
@@ -400,7 +416,7 @@ impl<'a> Waiting<'a> {
         match inspection.state() {
             // The first waiter has the lock of this name.
             LockState::Held(first) if self.slots.is_some() && !self.tokens.has(first.token()) => {
-                format!("{place}behind {first}, who waits for a slot")
+                format!("{place}behind {first}, who waits for a slot or holds the lock without --slots")
             }
             LockState::Free | LockState::Held(_) | LockState::Contended
                 if self.slots.is_some() && !withheld.is_in_the_way() =>

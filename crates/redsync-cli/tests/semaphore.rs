@@ -130,3 +130,14 @@ fn slots_are_refused_where_they_make_no_sense() {
         assert!(outcome.stderr.contains("slots"), "{outcome}");
     }
 }
+
+#[test]
+fn a_plain_holder_that_keeps_waiters_from_free_slots_is_named() {
+    let machine = Machine::new();
+    machine.lock("--owner ann --expiry 1h render");
+    let refused = machine.run_sh("--expiry 1m --wait 2s --slots 2 render", "true");
+    assert_eq!(refused.code, Some(75), "{refused}");
+    assert!(refused.stderr.contains("has free slots, but ann holds the lock of this name"), "{refused}");
+    let status = machine.redsync(["status", "render"]);
+    assert!(status.stdout.contains("0 of 2 slots are taken; ann holds the lock of this name"), "{status}");
+}

@@ -23,7 +23,11 @@ fn commands_that_read_run_together_and_one_that_writes_runs_alone() {
         let status = machine.redsync(["status", "-q", "--json", "prices"]);
         assert!(status.stdout.contains("\"owner\":\"web-1\""), "{status}");
         let list = machine.redsync(["ls", "-q", "prices"]);
-        assert!(list.stdout.starts_with("prices  readers  "), "{list}");
+        assert!(list.stdout.starts_with("prices  readers  shared  free in "), "{list}");
+        let waiter = machine.start_sh("-v prices", "true");
+        wait_until("a writer learns that readers may stay", SOON, || {
+            waiter.stderr().contains(" unless renewed")
+        });
         drop(reader);
     }
 }

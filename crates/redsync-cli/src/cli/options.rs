@@ -90,8 +90,8 @@ pub(crate) struct RunArgs {
     /// arrival.
     ///
     /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one expiry more. Until
-    /// then, redsync refuses any other K. But a command without --slots runs beside those with it: all hosts must pass
-    /// --slots. REDSYNC_FENCE orders the commands of one slot only.
+    /// then, redsync refuses any other K. But a command without --slots runs beside those with it, and keeps waiters
+    /// from free slots: all hosts must pass --slots. REDSYNC_FENCE orders the commands of one slot only.
     ///
     /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for each other for ever.
     #[arg(long, value_name = "K", conflicts_with_all = ["and", "shared"])]

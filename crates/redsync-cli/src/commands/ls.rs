@@ -1,5 +1,6 @@
 //! `ls`: the held locks, with their holders and waiters.
 
+use redsync::Token;
 use redsync::inspect::{Holder, ListedLock, Listing, LockState, Search};
 use serde_json::{Value, json};
 
@@ -92,10 +93,12 @@ fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
     [
         names::shown(lock.name.as_str()),
         held::who(holder),
-        holder.since().map_or_else(
-            || "unknown age".to_owned(),
-            |since| format!("requested {} ago", elapsed(since, now)),
-        ),
+        match holder.since() {
+            Some(since) => format!("requested {} ago", elapsed(since, now)),
+            // Each reader has its own age.
+            None if holder.token() == Token::READERS => "shared".to_owned(),
+            None => "unknown age".to_owned(),
+        },
         held::left_in_words(holder),
         fence,
         waiters,

@@ -76,6 +76,9 @@ pub(crate) fn who(holder: &Holder) -> String {
 pub(crate) fn left_in_words(holder: &Holder) -> String {
     match (holder.time_left(), holder.renews()) {
         (TimeLeft::For(left), Some(true)) => format!("renewing ({} left)", in_words(left)),
+        (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
+            format!("free in {} unless renewed", in_words(left))
+        }
         (TimeLeft::For(left), _) => format!("{} left", in_words(left)),
         (TimeLeft::Forever, _) => "never expires".to_owned(),
         (TimeLeft::Unknown, _) => "time left unknown".to_owned(),
@@ -146,7 +149,7 @@ mod tests {
     fn readers_are_named_together() {
         let readers = Holder::new(Token::READERS, TimeLeft::For(Duration::from_millis(7_300)));
         assert_eq!(in_words_of(&readers), "held by readers (free in 7.3 s unless one of them renews)");
-        assert_eq!(in_few_words(&readers), "held by readers, 7.3 s left");
+        assert_eq!(in_few_words(&readers), "held by readers, free in 7.3 s unless renewed");
         let reader = || holder(Some(true), TimeLeft::Forever);
         assert_eq!(readers_in_words(&[reader()]), "1 reader: web-1:20");
         let many = readers_in_words(&std::array::from_fn::<_, 12, _>(|_| reader()));

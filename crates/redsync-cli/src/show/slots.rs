@@ -43,7 +43,8 @@ impl Slots {
         let (taken, all) = (self.holders.iter().flatten().count(), self.holders.len());
         let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
         if let Some(first) = door.holder() {
-            text.push_str(&format!("; {first} waits for one"));
+            let does = if self.are_all_taken() { "waits for one" } else { HOLDS_THE_NAME };
+            text.push_str(&format!("; {first} {does}"));
         }
         let behind = Queue::of(door);
         if !behind.is_empty() {
@@ -67,6 +68,12 @@ impl Slots {
     }
 }
 
+/// Returns who holds the lock `name` although a slot is free. A waiter of the semaphore would have taken that slot.
+pub(crate) async fn plain_holder(fleet: &Fleet, name: &str) -> Option<Holder> {
+    let holder = fleet.redsync.inspect(name).await.ok()?.holder()?;
+    (!Slots::of(fleet, name).await?.are_all_taken()).then_some(holder)
+}
+
 /// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name` belongs to a waiter.
 pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Failure> {
     let Ok(name) = LockName::new(name) else { return Ok(()) };
@@ -82,3 +89,7 @@ async fn number_of(fleet: &Fleet, name: &LockName) -> Option<u32> {
     let mark = fleet.redsync.inspect(name.slots_mark().ok()?).await.ok()?;
     Some(inspect::Slots::in_token(mark.holder()?.token())?.number())
 }
+
+/// "Probably", because a waiter that was killed looks the same for 3 s.
+pub(crate) const HOLDS_THE_NAME: &str =
+    "holds the lock of this name, probably without --slots, and keeps waiters from them";
