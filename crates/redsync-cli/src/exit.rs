@@ -31,7 +31,10 @@ pub(crate) const CODES: &[(&str, &str)] = &[
         "73",
         "redsync cannot use the local store: no directory, no permission, a damaged file, or a full disk.",
     ),
-    ("74", "The lock was lost while the command ran. redsync ended the command, unless --on-lost warn."),
+    (
+        "74",
+        "The lock was lost under `hold`, or while the command ran. redsync ended the command, unless --on-lost warn.",
+    ),
     ("75", "The lock was still taken when the wait ended. -E sets another code."),
     ("77", "Servers refuse this client: wrong password or user, or missing permissions."),
     (

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::cli::{Cli, Command};
 use crate::commands::{
-    ask, completions, doctor, force, lead, leader, lease_commands, ls, man, once, run, status,
+    ask, completions, doctor, force, hold, lead, leader, lease_commands, ls, man, once, run, status,
 };
 use crate::exit::Exit;
 use crate::process::orphans::Orphans;
@@ -110,14 +110,16 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
     }
     // Before the first request to a node: from here on, no signal ends this process while it holds a lock.
     let mut signals = match command {
-        Command::Run(_) | Command::Lead(_) | Command::Once(_) | Command::Lock(_) => Some(Signals::listen()?),
+        Command::Run(_) | Command::Lead(_) | Command::Once(_) | Command::Hold(_) | Command::Lock(_) => {
+            Some(Signals::listen()?)
+        }
         _ => None,
     };
     let owner = match command {
         Command::Run(run) => run.acquire.owner.as_deref(),
         Command::Lead(lead) => lead.run.acquire.owner.as_deref(),
         Command::Once(once) => once.run.acquire.owner.as_deref(),
-        Command::Lock(lock) => lock.acquire.owner.as_deref(),
+        Command::Hold(lock) | Command::Lock(lock) => lock.acquire.owner.as_deref(),
         _ => None,
     };
     names::report_doubts(&command.names(), report);
@@ -139,17 +141,19 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
             (Command::Leader(args), _) => leader::leader(&fleet, args, report).await,
             (Command::Once(args), Some(signals)) => once::once(&fleet, args, &orphans, signals, report).await,
             (Command::Lock(args), Some(signals)) => lease_commands::lock(&fleet, args, signals, report).await,
+            (Command::Hold(args), Some(signals)) => hold::hold(&fleet, args, signals, report).await,
             (Command::Extend(args), _) => lease_commands::extend(&fleet, &cli.global, args, report).await,
             (Command::Unlock(args), _) if args.force => force::unlock(&fleet, args, report).await,
             (Command::Unlock(args), _) => lease_commands::unlock(&fleet, &cli.global, args, report).await,
             (Command::Ask(args), _) => ask::ask(&fleet, args, report).await,
             (Command::Status(args), _) => status::status(&fleet, args, report).await,
             (Command::Ls(args), _) => ls::ls(&fleet, args, report).await,
-            // `run`, `lead`, `once` and `lock` always have signals. The others have returned above.
+            // `run`, `lead`, `once`, `hold` and `lock` always have signals. The others have returned above.
             (
                 Command::Run(_)
                 | Command::Lead(_)
                 | Command::Once(_)
+                | Command::Hold(_)
                 | Command::Lock(_)
                 | Command::Doctor
                 | Command::Completions { .. }
@@ -164,6 +168,7 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
             Command::Run(_)
                 | Command::Lead(_)
                 | Command::Once(_)
+                | Command::Hold(_)
                 | Command::Lock(_)
                 | Command::Status(_)
                 | Command::Ls(_)

@@ -11,6 +11,7 @@ mod failover;
 mod fences;
 mod fitness;
 mod forcing;
+mod hold;
 mod hung_nodes;
 mod lead;
 mod leases;

@@ -139,6 +139,16 @@ pub(crate) enum Command {
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
               mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
     Once(OnceArgs),
+    /// Hold the lock until stdin closes, for a program in any language
+    ///
+    /// redsync renews the lock, and prints a JSON line for each `event`: held (with `fence` and `expiry_ms`), at_risk, renewed (the
+    /// risk is over), and lost. After lost, the program has `valid_for_ms` to stop, and redsync exits with 74. The end of stdout also
+    /// means that the lock is lost.
+    ///
+    /// stdin must be a pipe, a socket or a terminal. If it closes during the wait, redsync exits with 1. A signal ends the wait, but
+    /// releases the lock only at a terminal.
+    #[command(override_usage = "redsync hold [OPTIONS] NAME")]
+    Hold(LockArgs),
     /// Take the lock and print its lease, for `extend` and `unlock`
     ///
     /// redsync does not renew this lock: it expires unless you extend it. Check the exit status, because
@@ -232,6 +242,7 @@ impl Command {
             Self::Lead(lead) => lead.run.names(),
             Self::Once(once) => once.run.names(),
             Self::Lock(LockArgs { name, .. })
+            | Self::Hold(LockArgs { name, .. })
             | Self::Leader(LeaderArgs { name, .. })
             | Self::Ask(AskArgs { name, .. })
             | Self::Status(StatusArgs { name, .. })

@@ -5,6 +5,7 @@ pub(crate) mod checkup;
 pub(crate) mod completions;
 pub(crate) mod doctor;
 pub(crate) mod force;
+pub(crate) mod hold;
 pub(crate) mod lead;
 pub(crate) mod leader;
 pub(crate) mod lease_commands;

@@ -298,7 +298,7 @@ fn exit_without_lock(status: ExitStatus) -> Exit {
 }
 
 /// True if the lock was lost, or if every node that did not release it answered.
-fn is_certain(error: &Error) -> bool {
+pub(crate) fn is_certain(error: &Error) -> bool {
     let silent = |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });
     match error.kind() {
         ErrorKind::Lost => true,

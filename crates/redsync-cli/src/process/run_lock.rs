@@ -103,7 +103,7 @@ pub(crate) struct Margins {
 
 impl Margins {
     /// `run --help` describes these numbers.
-    fn of(expiry: Duration) -> Self {
+    pub(crate) fn of(expiry: Duration) -> Self {
         Self {
             terminate: (expiry / 6).min(Duration::from_secs(2)),
             kill: (expiry / 20).min(Duration::from_millis(500)),

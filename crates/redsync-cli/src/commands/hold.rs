@@ -1,0 +1,147 @@
+//! `hold`: holds a lock for another program, until that program closes stdin.
+//!
+//! The kernel closes the pipe when the program dies, so no lock outlives it. Only the end of stdin proves that the program's work has
+//! ended. So neither a signal nor a failed renewal releases the lock.
+
+use std::convert::Infallible;
+use std::io::{self, IsTerminal};
+use std::thread;
+use std::time::Duration;
+
+use redsync::{Error, Guards};
+use rustix::fs::{FileType, fstat};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::acquire::{Keeping, acquire};
+use crate::cli::LockArgs;
+use crate::commands::run::is_certain;
+use crate::exit::Exit;
+use crate::process::run_lock::{Margins, cause, until_left};
+use crate::process::signals::Signals;
+use crate::report::{Failure, RUN_DOCTOR, Report, millis, print, with_next_step};
+use crate::store::nodes::Fleet;
+
+pub(crate) async fn hold(
+    fleet: &Fleet,
+    args: &LockArgs,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Exit, Failure> {
+    refuse_file_as_stdin()?;
+    let (name, expiry) = (args.name.as_str(), args.acquire.expiry());
+    let mut closed = spawn_blocking(read_stdin_to_end);
+    let keeping = Keeping::Renewed { at_least: None, at_most: None };
+    let guard = tokio::select! {
+        biased;
+        _ = &mut closed => {
+            let message = format!("stdin closed before redsync held lock {name:?}");
+            return Err(Failure::new(Exit::Failure, "stdin_closed", message));
+        }
+        guard = acquire(fleet, name, &args.acquire, keeping, signals, report) => guard?,
+    };
+    let (lease, guards) = (guard.lease(), Guards::from(guard));
+    // redsync may have been stopped since it got the lock.
+    if !guards.is_valid() {
+        return Err(Failure::new(
+            Exit::Lost,
+            "lost",
+            format!("lock {name:?} was lost before redsync reported it"),
+        ));
+    }
+    let mut held = event("held", name, guards.remaining());
+    held["token"] = json!(lease.token().as_str());
+    held["fence"] = json!(lease.fence());
+    held["expiry_ms"] = millis(expiry);
+    print(&format!("{held}\n"))?;
+
+    let exit = tokio::select! {
+        biased;
+        _ = closed => Exit::Success,
+        // The program gets as much time to stop as the command of `run`.
+        () = until_left(&guards, Margins::of(expiry).terminate) => Exit::Lost,
+        exit = signal_at_terminal(name, signals, report) => exit,
+        never = report_risks(name, &guards, expiry) => match never {},
+    };
+    if exit == Exit::Lost || !guards.is_valid() {
+        let why = guards
+            .lost()
+            .check()
+            .map_or_else(|lost| cause(&lost), |()| format!("it could not be renewed in time{RUN_DOCTOR}"));
+        let left = guards.remaining();
+        // The lease expires by itself, because the program may still work.
+        drop(guards.into_leases());
+        return Err(report_loss(name, left, &why));
+    }
+    match guards.unlock().await {
+        Ok(()) => {}
+        Err(Error::Lost(lost)) => return Err(report_loss(name, Duration::ZERO, &cause(&lost))),
+        Err(error) if is_certain(&error) => {
+            return Err(report_loss(name, Duration::ZERO, &error.to_string()));
+        }
+        Err(error) => {
+            let why = with_next_step(&error);
+            report.warning("not_released", &format!("lock {name:?} may stay taken until it expires: {why}"));
+        }
+    }
+    Ok(exit)
+}
+
+/// Fails for a stdin that ends by itself, such as /dev/null. The program would read `held`, and then work without the lock.
+fn refuse_file_as_stdin() -> Result<(), Failure> {
+    match fstat(io::stdin()).map(|stdin| FileType::from_raw_mode(stdin.st_mode)) {
+        Ok(FileType::Fifo | FileType::Socket) => Ok(()),
+        _ if io::stdin().is_terminal() => Ok(()),
+        _ => Err(Failure::usage("`hold` releases the lock when stdin closes; start it with a pipe as stdin")),
+    }
+}
+
+fn read_stdin_to_end() {
+    // The program may have made the pipe non-blocking.
+    while io::copy(&mut io::stdin(), &mut io::sink())
+        .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    {
+        thread::sleep(POLL);
+    }
+}
+
+/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal the program, which needs its lock
+/// while it finishes.
+async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) -> Exit {
+    loop {
+        let signal = signals.next().await;
+        if io::stdin().is_terminal() {
+            return Exit::Signal(signal);
+        }
+        report.note("still_held", &format!("got a signal, but holds lock {name:?} until stdin closes"));
+    }
+}
+
+/// Prints a line when the lock gets at risk, and one when a renewal ends the risk. The lock stays held if nobody reads them.
+async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallible {
+    loop {
+        guards.at_risk().await;
+        let end = guards.valid_until();
+        let _ = print(&format!("{}\n", event("at_risk", name, guards.remaining())));
+        while guards.valid_until() <= end || guards.remaining() <= expiry / 2 {
+            sleep(POLL).await;
+        }
+        let _ = print(&format!("{}\n", event("renewed", name, guards.remaining())));
+    }
+}
+
+fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
+    let message = format!("lock {name:?} was lost: {why}");
+    let mut lost = event("lost", name, left);
+    lost["message"] = json!(message);
+    // The exit code tells a program that has closed stdout.
+    let _ = print(&format!("{lost}\n"));
+    Failure::new(Exit::Lost, "lost", message)
+}
+
+fn event(event: &str, name: &str, left: Duration) -> Value {
+    json!({ "event": event, "name": name, "valid_for_ms": millis(left) })
+}
+
+const POLL: Duration = Duration::from_millis(20);

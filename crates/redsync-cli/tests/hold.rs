@@ -1,0 +1,99 @@
+//! `redsync hold`. `scripts/test-hold` tests it from other languages.
+
+use std::io::{self, PipeWriter};
+
+use crate::support::{Machine, Running, SOON};
+use redsync_testkit::{RedisServer, wait_until};
+use rustix::process::Signal;
+use serde_json::Value;
+
+#[test]
+fn only_the_end_of_stdin_releases_the_lock() {
+    let machine = Machine::new();
+    let (holder, stdin) = start(&machine, "1h");
+    let held = event(&holder, "held");
+    assert!(held["fence"].is_u64() && held["expiry_ms"] == 3_600_000, "{held}");
+    holder.signal(Signal::TERM);
+    wait_until("it has seen the signal", SOON, || holder.stderr().contains("until stdin closes"));
+    assert_eq!(status(&machine)["holder"], held["token"]);
+    drop(stdin);
+    let outcome = holder.outcome();
+    assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1), "{outcome}");
+    assert_eq!(status(&machine)["state"], "free");
+}
+
+#[test]
+fn a_waiter_leaves_the_queue_when_stdin_closes() {
+    let machine = Machine::new();
+    machine.lock("--expiry 1h job");
+    let (waiter, stdin) = start(&machine, "1h");
+    wait_until("it waits", SOON, || status(&machine)["waiting"] == 1);
+    drop(stdin);
+    let outcome = waiter.outcome();
+    assert_eq!((outcome.code, &*outcome.stdout), (Some(1), ""), "{outcome}");
+    wait_until("it has left", SOON, || status(&machine)["waiting"] == 0);
+}
+
+#[test]
+fn hold_refuses_a_stdin_that_ends_by_itself() {
+    let outcome = Machine::new().redsync(["hold", "job"]);
+    assert_eq!((outcome.code, &*outcome.stdout), (Some(64), ""), "{outcome}");
+}
+
+#[test]
+fn hold_reports_each_risk_and_the_loss_before_the_lease_ends() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let (holder, _stdin) = start(&machine, "8s");
+    event(&holder, "held");
+    server.pause();
+    event(&holder, "at_risk");
+    server.resume();
+    event(&holder, "renewed");
+    server.kill();
+    assert!(event(&holder, "lost")["valid_for_ms"].as_u64() > Some(0));
+    let outcome = holder.outcome();
+    assert_eq!((outcome.code, outcome.stdout.matches("at_risk").count()), (Some(74), 2), "{outcome}");
+}
+
+#[test]
+fn hold_reports_a_loss_that_only_the_release_shows() {
+    let machine = Machine::new();
+    let (holder, stdin) = start(&machine, "1h");
+    event(&holder, "held");
+    machine.redsync(["unlock", "--force", "--yes", "job"]);
+    drop(stdin);
+    assert_eq!(event(&holder, "lost")["valid_for_ms"], 0);
+    assert_eq!(holder.outcome().code, Some(74));
+}
+
+#[test]
+fn a_failed_release_does_not_fail_finished_work() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let (holder, stdin) = start(&machine, "20s");
+    event(&holder, "held");
+    server.kill();
+    drop(stdin);
+    let outcome = holder.outcome();
+    assert!(outcome.code == Some(0) && outcome.stderr.contains("may stay taken"), "{outcome}");
+}
+
+fn start(machine: &Machine, expiry: &str) -> (Running, PipeWriter) {
+    let (reader, writer) = io::pipe().unwrap();
+    (Running::start(machine.command(["hold", "--expiry", expiry, "job"]).stdin(reader)), writer)
+}
+
+/// Waits for the first line with this event.
+#[track_caller]
+fn event(holder: &Running, event: &str) -> Value {
+    let find = || {
+        holder.stdout().lines().flat_map(serde_json::from_str::<Value>).find(|line| line["event"] == event)
+    };
+    wait_until(event, SOON, || find().is_some());
+    find().unwrap()
+}
+
+fn status(machine: &Machine) -> Value {
+    serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap()
+}
