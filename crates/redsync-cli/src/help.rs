@@ -1,9 +1,5 @@
 //! The tables and examples of the help and the manual page.
 
-use std::fmt::Write;
-
-use crate::exit;
-
 /// Rows of a word and its meaning.
 pub(crate) type Table = &'static [(&'static str, &'static str)];
 
@@ -16,10 +12,8 @@ pub(crate) struct Example {
 /// `tests/examples.rs` runs each of them: with commands that succeed, with commands that fail, and while the
 /// lock is taken.
 pub(crate) const EXAMPLES: &[Example] = &[
-    Example {
-        purpose: "Run a backup on one machine at a time. Another machine waits for its turn.",
-        script: "redsync run backup pg_dump -f /backup/db.dump",
-    },
+    ONCE,
+    RUN,
     Example {
         purpose: "Make a report, unless another machine is making it.",
         script: "redsync run --try --node redis://10.0.0.1 nightly-report make report",
@@ -28,10 +22,6 @@ pub(crate) const EXAMPLES: &[Example] = &[
         purpose: "From cron: do nothing, and write no mail, while another machine holds the lock. cron does not pass \
                   REDSYNC_NODES on, so the line names the node.",
         script: "redsync run --node redis://10.0.0.1 --quiet --try -E 0 backup ./backup.sh",
-    },
-    Example {
-        purpose: "From cron on all machines: make the report once in each quarter of an hour, and write no mail.",
-        script: "redsync once -q --node redis://10.0.0.1 --every 15m report make report",
     },
     Example {
         purpose: "Run shell text, and wait for at most ten minutes.",
@@ -55,8 +45,18 @@ pub(crate) const EXAMPLES: &[Example] = &[
     Example { purpose: "Can the nodes keep locks, and what has to change?", script: "redsync doctor" },
 ];
 
+pub(crate) const ONCE: Example = Example {
+    purpose: "From cron on all machines: one report each quarter of an hour, no mail.",
+    script: "redsync once -q --node redis://10.0.0.1 --every 15m report make report",
+};
+
+pub(crate) const RUN: Example = Example {
+    purpose: "One backup at a time. The next one waits for its turn.",
+    script: "redsync run backup pg_dump -f /backup/db.dump",
+};
+
 /// How a script holds a lock across several commands.
-const LOCK: Example = Example {
+pub(crate) const LOCK: Example = Example {
     purpose: "Hold a lock for several commands of a script, for at most an hour. The script ends here \
               if it does not get the lock, and releases the lock when it ends.",
     script: "\
@@ -69,9 +69,10 @@ trap 'redsync unlock \"$lease\" || exit 1' EXIT
 pub(crate) const ENVIRONMENT: Table = &[
     (
         "REDSYNC_NODES",
-        "The nodes, unless --node names them. Commas, semicolons, blanks or newlines separate the URLs. In a password, \
-         write %2C for a comma. A cloud's connection string works too: HOST:6380,password=PASSWORD,ssl=True. If the variable is set, it must name a node. Without nodes, redsync keeps locks in a \
-         file, for this user on this machine only. `run --node` sets the variable for its command, unless you have named a store, as by a file of nodes.",
+        "The nodes, unless --node names them. Commas, semicolons, blanks or newlines separate the URLs. \
+         A cloud's connection string works too: HOST:6380,password=PASSWORD,ssl=True. If the variable is set, it must \
+         name a node. cron does not pass it on, and without nodes, a lock covers this machine only. \
+         `run --node` sets the variable for its command, unless you have named a store, as by a file of nodes.",
     ),
     (
         "REDSYNC_NODES_FILE",
@@ -115,8 +116,7 @@ pub(crate) const ENVIRONMENT: Table = &[
     ),
     (
         "REDSYNC_HELD",
-        "`run` sets this for its command: the names and tokens of all locks that the command runs under, as JSON. \
-         redsync refuses to wait for one of them without --wait, because that would deadlock.",
+        "`run` sets this for its command: the names and tokens of all locks that the command runs under, as JSON.",
     ),
 ];
 
@@ -144,68 +144,9 @@ pub(crate) const FILES: Table = &[
 pub(crate) const SEE_ALSO: &str = concat!(
     "flock(1), sh(1), redis-server(1), and ",
     env!("CARGO_PKG_REPOSITORY"),
-    " for the library, the guarantees and the operator's guide."
+    " for the library and the guarantees. Its docs/ has troubleshooting.md, servers.md, monitoring.md, command.md and any-language.md."
 );
 
 /// The syntax of the options that take a DUR.
 pub(crate) const DURATIONS: &str =
     "DUR is a number with its unit, ms, s, m or h: 500ms, 8s, 1.5s, 10m, 1h, 1m30s.";
-
-/// The end of `redsync --help`.
-pub(crate) fn after_all() -> String {
-    let examples: Vec<String> = EXAMPLES.iter().map(example).collect();
-    format!(
-        "Examples:\n{}\nDurations:\n{}\nExit codes:\n{}\nEnvironment:\n{}\nFiles:\n{}",
-        examples.join("\n"),
-        paragraph(DURATIONS, "  "),
-        table(exit::CODES),
-        table(ENVIRONMENT),
-        table(FILES),
-    )
-}
-
-/// The end of `redsync lock --help`.
-pub(crate) fn after_lock() -> String {
-    format!("{DURATIONS}\n\nExamples:\n{}", example(&LOCK))
-}
-
-fn example(example: &Example) -> String {
-    let lines = example.script.lines().map(|line| format!("  {line}\n"));
-    format!("{}{}", paragraph(example.purpose, "  # "), lines.collect::<String>())
-}
-
-/// Puts the meanings into the second column. A long word gets a line of its own.
-fn table(rows: Table) -> String {
-    let mut text = String::new();
-    for (word, meaning) in rows {
-        let meaning = paragraph(meaning, MARGIN);
-        let meaning = match MARGIN.len().checked_sub(word.len() + 4) {
-            Some(gap) => format!("{:gap$}  {}", "", meaning.trim_start()),
-            None => format!("\n{meaning}"),
-        };
-        let _ = write!(text, "  {word}{meaning}");
-    }
-    text
-}
-
-/// Wraps `text` for a terminal of 80 columns. Each line begins with `margin`.
-fn paragraph(text: &str, margin: &str) -> String {
-    let mut lines = String::new();
-    let mut line = margin.to_owned();
-    for word in text.split_whitespace() {
-        if line.len() > margin.len() && line.len() + 1 + word.len() > WIDTH {
-            let _ = writeln!(lines, "{line}");
-            margin.clone_into(&mut line);
-        }
-        if line.len() > margin.len() {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    lines + &line + "\n"
-}
-
-const WIDTH: usize = 79;
-
-/// Where the second column of a table begins.
-const MARGIN: &str = "                    ";

@@ -95,15 +95,14 @@ fn the_lock_example_fails_if_its_lease_expires_too_early() {
 }
 
 #[test]
-fn the_help_of_lock_and_the_manual_show_the_same_examples_as_the_help() {
+fn the_manual_has_all_examples_of_the_help() {
     let site = Site::new();
     let scripts = |examples: Vec<Example>| examples.into_iter().map(|example| example.text).collect();
     let (help, manual): (BTreeSet<String>, BTreeSet<String>) =
         (scripts(of_help(&site.help(""))), scripts(of_manual(&site.manual())));
-    assert_eq!(help, manual);
-    assert!(help.len() >= 6, "{help:?}");
+    assert!(help.len() == 2 && help.is_subset(&manual), "{help:?}");
     let lock: BTreeSet<String> = scripts(of_help(&site.help("lock")));
-    assert!(lock.len() == 1 && lock.is_subset(&help), "{lock:?}");
+    assert!(lock.len() == 1 && lock.is_subset(&manual), "{lock:?}");
 }
 
 #[test]

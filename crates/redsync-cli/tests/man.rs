@@ -91,6 +91,27 @@ fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
     }
 }
 
+#[test]
+fn the_short_help_begins_with_once_and_leaves_out_what_few_need() {
+    let machine = Machine::new();
+    let help = machine.redsync(["-h"]).stdout;
+    assert!(help.lines().count() <= 42 && help.contains("Commands:\n  once "), "{help}");
+    let both = |option| machine.redsync([option]).stdout + &machine.redsync(["run", option]).stdout;
+    let (short, long) = (both("-h"), both("--help"));
+    for rare in ["\n  ask ", "--ask-signal", "--lock-delay", "CONFIRM_GRANTS"] {
+        assert!(!short.contains(rare) && long.contains(rare), "{rare}");
+    }
+}
+
+#[test]
+fn the_help_of_run_has_the_usage_first_then_groups_and_both_traps() {
+    let help = Machine::new().redsync(["run", "--help"]).stdout;
+    assert!(help.starts_with("Usage: redsync run ") && help.lines().count() <= 65, "{help}");
+    for part in ["\nWaiting:\n", "\nHolding:\n", "dead quorum for one expiry", "cron does not pass"] {
+        assert!(help.contains(part), "no {part:?} in {help}");
+    }
+}
+
 fn is_variable(word: &str) -> bool {
     let is_upper = word.chars().all(|c| c.is_ascii_uppercase() || c == '_');
     is_upper && (word.starts_with("REDSYNC_") || word.starts_with("XDG_"))

@@ -80,19 +80,9 @@ fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
     assert_eq!((bare.code, bare.stdout.as_str()), (Some(64), ""), "{bare}");
     let help = machine.redsync(["--help"]);
     assert_eq!((help.code, help.stderr.as_str()), (Some(0), ""), "{help}");
-    for text in [&bare.stderr, &help.stdout] {
-        for part in [
-            "run",
-            "redsync run backup pg_dump",
-            "Exit codes:",
-            "\n  75 ",
-            "Environment:",
-            "REDSYNC_NODES",
-            "REDSYNC_RESTART_GUARD",
-            "REDSYNC_NAME, REDSYNC_TOKEN, REDSYNC_FENCE",
-        ] {
-            assert!(text.contains(part), "no {part:?} in {text}");
-        }
+    assert_eq!(bare.stderr, machine.redsync(["-h"]).stdout);
+    for part in ["redsync run backup pg_dump", "Exit codes:", "Environment:"] {
+        assert!(help.stdout.contains(part), "no {part:?} in {help}");
     }
     let version = machine.redsync(["--version"]);
     assert_eq!(version.code, Some(0), "{version}");
@@ -112,14 +102,10 @@ fn completions_and_the_manual_page_contain_the_commands() {
 }
 
 #[test]
-fn the_help_explains_fences_and_when_to_omit_them() {
-    let machine = Machine::new();
-    for command in ["run", "lock"] {
-        let outcome = machine.redsync([command, "--help"]);
-        let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        for part in ["--no-fence", "A fence is a number that grows", "one small key, kept for 30 days"] {
-            assert!(text.contains(part), "{command}: no {part:?} in {outcome}");
-        }
+fn the_manual_explains_fences_once() {
+    let page = Machine::new().redsync(["man"]).stdout;
+    for part in ["A fence is a number that grows", "one small key, kept for 30 days"] {
+        assert_eq!(page.matches(part).count(), 1, "{part:?} in {page}");
     }
 }
 
@@ -246,28 +232,25 @@ fn a_password_may_contain_a_percent_encoded_comma() {
     assert!(server.url().contains(":a%2Cb%40c@"), "{}", server.url());
     let outcome = Machine::with_nodes([&server]).run_sh("--try backup", "exit 3");
     assert_eq!(outcome.code, Some(3), "{outcome}");
-    let help = Machine::new().redsync(["--help"]);
-    assert_eq!(help.stdout.matches("%2C").count(), 2, "{help}");
+    assert!(Machine::new().redsync(["man"]).stdout.contains("%2C"));
 }
 
 #[test]
-fn the_help_and_the_manual_state_the_limits_of_run() {
+fn the_manual_states_the_limits_of_run() {
     let machine = Machine::new();
-    for arguments in [vec!["run", "--help"], vec!["man"]] {
-        let outcome = machine.redsync(&arguments);
-        // Ignores line breaks.
-        let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        for part in [
-            "SIGKILL follows SIGTERM at once",
-            "If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM (on Linux;",
-            "this includes processes in other sessions (su, setsid, daemons)",
-            "The lock does not cover processes that the command leaves in the background when it ends, or that another service",
-            "It misses a process that",
-            "Nothing ends the command if both processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger)",
-            "An ordinary user cannot signal a command that runs as another user (sudo, setuid)",
-        ] {
-            assert!(text.contains(part), "{arguments:?}: no {part:?} in {outcome}");
-        }
+    let outcome = machine.redsync(["man"]);
+    // Ignores line breaks.
+    let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in [
+        "SIGKILL follows SIGTERM at once",
+        "If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM (on Linux;",
+        "this includes processes in other sessions (su, setsid, daemons)",
+        "The lock does not cover processes that the command leaves in the background when it ends, or that another service",
+        "It misses a process that",
+        "Nothing ends the command if both processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger)",
+        "An ordinary user cannot signal a command that runs as another user (sudo, setuid)",
+    ] {
+        assert!(text.contains(part), "no {part:?} in {outcome}");
     }
 }
 

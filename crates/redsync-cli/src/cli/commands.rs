@@ -6,7 +6,6 @@ use crate::cli::options::{
     AskArgs, ExtendArgs, Global, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs, RunArgs, Shell,
     StatusArgs, UnlockArgs,
 };
-use crate::help;
 use crate::version;
 
 /// Run a command while holding a lock: flock(1) for a fleet
@@ -18,8 +17,7 @@ use crate::version;
     name = "redsync",
     version = version::text(),
     arg_required_else_help = true,
-    max_term_width = 100,
-    after_help = help::after_all()
+    max_term_width = 100
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -30,14 +28,38 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while holding the lock, and exit with its status
+    /// Run a command once in each period, over all machines
+    ///
+    /// Start the same line on all machines, for example from cron. One of them runs the command, as `run` does,
+    /// under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
+    /// fails or its machine crashes, the next one runs it.
+    ///
+    /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
+    /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
+    /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
+    ///
+    /// The command finds the time that it was started for in REDSYNC_SCHEDULED.
+    /// Two runs that are less than a period apart may have the same.
+    ///
+    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync ls 'NAME:done:*'` shows
+    /// who ran it. `redsync unlock --force` with such a name lets it run again.
+    ///
+    /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
+    /// of a period, unless --unknown says what to do. After that, the command may run again early.
+    /// Without nodes, the marks end when the machine restarts, and each run says that it covers this machine only.
+    #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
+                                redsync once [OPTIONS] --every DUR NAME -c TEXT",
+              mut_arg("shared", |shared| shared.hide(true)),
+              mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
+              mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
+    Once(OnceArgs),
+    /// Run a command under the lock, and exit with its status
     ///
     /// The command begins at the first word after NAME that is not an option of redsync. All further words
     /// belong to the command, even if they look like options of redsync. Write `--` before a command whose
     /// name begins with `-`.
     ///
-    /// redsync renews the lock while the command runs, and releases it afterwards. The command finds
-    /// REDSYNC_NAME, REDSYNC_TOKEN and REDSYNC_FENCE in its environment.
+    /// redsync renews the lock while the command runs, and releases it afterwards.
     ///
     /// If renewal fails, redsync tries to end the command and its child processes before the lock expires. It
     /// sends SIGTERM when a sixth of the expiry is left (at most 2s), and SIGKILL when a twentieth is left (at most
@@ -79,7 +101,7 @@ pub(crate) enum Command {
     /// cover other process groups (setsid, a shell with job control). Nothing ends the command if both
     /// processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger).
     #[command(override_usage = "redsync run [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
-                                redsync run [OPTIONS] NAME -c TEXT", after_help = help::DURATIONS)]
+                                redsync run [OPTIONS] NAME -c TEXT")]
     Run(RunArgs),
     /// Keep a command running on one machine at a time: the leader
     ///
@@ -99,7 +121,7 @@ pub(crate) enum Command {
     /// `redsync leader NAME`: it prints the leader's --owner, such as an address. The command finds its term in
     /// REDSYNC_FENCE. Each leader has a larger term than all earlier ones.
     #[command(override_usage = "redsync lead [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
-                                redsync lead [OPTIONS] NAME -c TEXT", after_help = help::DURATIONS,
+                                redsync lead [OPTIONS] NAME -c TEXT",
               mut_arg("no_fence", |no_fence| no_fence.hide(true)), mut_arg("on_lost", |on_lost| on_lost.hide(true)),
               mut_arg("shared", |shared| shared.hide(true)),
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
@@ -114,31 +136,6 @@ pub(crate) enum Command {
     ///
     /// With --json, `state` is led, vacant or unknown, and `term` grows from leader to leader.
     Leader(LeaderArgs),
-    /// Run a command once in each period, over all machines
-    ///
-    /// Start the same line on all machines, for example from cron. One of them runs the command, as `run` does,
-    /// under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
-    /// fails or its machine crashes, the next one runs it.
-    ///
-    /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
-    /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
-    /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
-    ///
-    /// The command finds the time that it was started for in REDSYNC_SCHEDULED: a multiple of the period since 1970, in
-    /// seconds. Two runs that are less than a period apart may have the same.
-    ///
-    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync ls 'NAME:done:*'` shows
-    /// who ran it. `redsync unlock --force` with such a name lets it run again.
-    ///
-    /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
-    /// of a period, unless --unknown says what to do. After that, the command may run again early.
-    /// Without nodes, the marks end when the machine restarts.
-    #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
-                                redsync once [OPTIONS] --every DUR NAME -c TEXT", after_help = help::DURATIONS,
-              mut_arg("shared", |shared| shared.hide(true)),
-              mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
-              mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
-    Once(OnceArgs),
     /// Hold the lock until stdin closes, for a program in any language
     ///
     /// redsync renews the lock, and prints a JSON line for each `event`: held (with `fence` and `expiry_ms`), at_risk, renewed (the
@@ -157,10 +154,9 @@ pub(crate) enum Command {
     ///
     /// `lock` fails if stdout is closed, because you cannot release the lock without its lease. To hold a
     /// lock until it expires, write `> /dev/null`.
-    #[command(after_help = help::after_lock())]
+    #[command(override_usage = "redsync lock [OPTIONS] NAME")]
     Lock(LockArgs),
     /// Extend a lease to its full expiry, counted from now, and print it
-    #[command(after_help = help::DURATIONS)]
     Extend(ExtendArgs),
     /// Release a lock by its lease; with --force, take it from its holder
     ///
@@ -171,8 +167,7 @@ pub(crate) enum Command {
     /// `run` then ends its command. Until then, two clients may work at once. A holder that does not renew
     /// never notices. redsync prints a fence: writes with a smaller one come from the former holder.
     ///
-    /// redsync waits for a hung minority of nodes for 25ms, or as long as the other nodes took to answer (at
-    /// most 500ms). On a hung node, the lease stays until it expires. Others can take the lock nevertheless.
+    /// redsync treats a hung minority of nodes as `run` does. Others can take the lock nevertheless.
     Unlock(UnlockArgs),
     /// Ask the holder of a lock to release it
     ///

@@ -1,8 +1,11 @@
 //! The command line.
+//!
+//! The first line of a subcommand's or an option's comment is its help. Only the manual page shows the rest.
 
 mod commands;
 mod options;
 mod parsing;
+mod screens;
 
 pub(crate) use self::commands::{Cli, Command};
 pub(crate) use self::options::{

@@ -16,7 +16,7 @@ use crate::text::duration;
 /// The options of all commands.
 #[derive(Debug, Args)]
 pub(crate) struct Global {
-    /// A node to lock on; repeat the option for each node. A majority must agree
+    /// A node, such as redis://HOST; repeat it for each node
     ///
     /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,HOST/NAME or
     /// sqlite:///PATH. Use the same nodes on all machines.
@@ -24,7 +24,7 @@ pub(crate) struct Global {
     /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group, mode=0666
     /// with all users. Its path stands as it is: write a blank, not %20.
     ///
-    /// Other users can see a password on the command line; REDSYNC_NODES hides it. Percent-encode special
+    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES hide it. Percent-encode special
     /// characters in a password: a comma is %2C, an @ is %40.
     #[arg(long = "node", value_name = "URL", global = true)]
     pub(crate) nodes: Vec<String>,
@@ -33,17 +33,17 @@ pub(crate) struct Global {
     /// Without nodes and without --machine, a lock excludes only processes of the same user on this machine.
     /// With --machine, the store is /run/lock/redsync, and every user can take and release its locks.
     /// REDSYNC_MACHINE=1 does the same. --node and --machine exclude each other. Both override the
-    /// environment.
+    /// environment and /etc/redsync/nodes.
     #[arg(long, global = true)]
     pub(crate) machine: bool,
-    /// Whether to ignore the votes of restarted nodes [default: on with several nodes]
+    /// Ignore the votes of restarted nodes [default: on with several nodes]
     ///
     /// A restarted node may have forgotten the holder. Its vote does not count until it has been up for
     /// about a second longer than the lock's expiry, or than --at-least. After all nodes start together, the first lock
     /// therefore takes as long. Use `off` only for servers that keep every write through a restart (appendfsync always).
     #[arg(long, value_name = "on|off", value_enum, hide_possible_values = true, global = true)]
     pub(crate) restart_guard: Option<Switch>,
-    /// The longest expiry of any client, for nodes that another server may replace [default: 10s]
+    /// The longest expiry of any client, for failovers [default: 10s]
     ///
     /// After a failover, the new server may have forgotten the holder. Its vote does not count for this long. Set the same
     /// value on all machines. A longer --expiry is refused.
@@ -52,10 +52,12 @@ pub(crate) struct Global {
     /// Print results on stdout and errors on stderr as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Print only errors and warnings, and nothing if the lock is taken
+    /// Print only errors and warnings
+    ///
+    /// A taken lock shows only in the exit code.
     #[arg(long, short, global = true)]
     pub(crate) quiet: bool,
-    /// Print more: which nodes redsync uses, and who holds the lock while redsync waits
+    /// Also print the nodes, and the holder during a wait
     #[arg(long, short, global = true)]
     pub(crate) verbose: bool,
 }
@@ -103,16 +105,18 @@ pub(crate) struct RunArgs {
     pub(crate) permits: Option<u32>,
     #[command(flatten)]
     pub(crate) acquire: AcquireArgs,
-    /// What happens to the command if the lock is lost
+    /// If the lock is lost: terminate the command, or warn
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLost::Terminate)]
     pub(crate) on_lost: OnLost,
-    /// Send this signal to the command, once, when somebody asks for its lock with `redsync ask`
+    /// Signal the command, once, after `redsync ask`
     ///
     /// redsync then asks the nodes once a second, and prints who asks. The signals are those of --warn-signal, and go to
     /// the same processes. Without this option, nobody hears of the request.
     #[arg(long, value_name = "SIG", value_parser = signals::parse)]
     pub(crate) ask_signal: Option<Signal>,
-    /// Send this signal to the command, once, when its lock is at risk: HUP, INT, QUIT, USR1, USR2, ALRM, TERM or WINCH
+    /// Signal the command, once, when its lock is at risk
+    ///
+    /// SIG is HUP, INT, QUIT, USR1, USR2, ALRM, TERM or WINCH.
     ///
     /// The lock is at risk when less than half of its expiry is left and renewal fails, or ends because of
     /// --max-hold. The command can then save its state. SIGTERM follows when a sixth is left, unless a later
@@ -121,16 +125,18 @@ pub(crate) struct RunArgs {
     /// TERM, INT, QUIT and HUP go to the command's whole process group, the others to the command alone.
     #[arg(long, value_name = "SIG", value_parser = signals::parse)]
     pub(crate) warn_signal: Option<Signal>,
-    /// Run TEXT with `sh -c TEXT` instead of COMMAND; no more words may follow, as with flock(1)
+    /// Run `sh -c TEXT` instead of COMMAND
+    ///
+    /// No more words may follow, as with flock(1).
     #[arg(short = 'c', long = "command", id = "TEXT", value_name = "TEXT")]
     shell: Option<OsString>,
-    /// The longest time to hold the lock [default: as long as the command runs]
+    /// The longest time to hold the lock [default: no limit]
     ///
     /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync ends the command
     /// as if the lock were lost, and exits with 74. Use it for a command that may hang and keep its lock.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
-    /// The shortest time to keep the lock closed [default: until the command ends]
+    /// The shortest time to keep the lock closed
     ///
     /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once, and the nodes
     /// keep the lock closed for the rest. Use it for a short job that many machines start at the same time:
@@ -212,36 +218,38 @@ pub(crate) struct AcquireArgs {
     /// compare fences. A normal release opens the lock at once.
     #[arg(long, value_name = "DUR", value_parser = duration::parse_or_zero)]
     pub(crate) lock_delay: Option<Duration>,
-    /// How long one node may take to answer, as a share of the expiry between 0 and 1 [default: 0.05]
+    /// A node's time to answer, as a share of the expiry [default: 0.05]
     ///
-    /// The time is at least 50ms and at most 2s, and never longer than the expiry. Use a larger share for
+    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the expiry. Use a larger share for
     /// short locks on slow networks or busy machines. If all nodes are files on this machine, the default is
     /// 0.25.
     #[arg(long, value_name = "F", value_parser = factor)]
     pub(crate) timeout_factor: Option<f64>,
-    /// Wait in the queue for at most this time; 0s means --try [default: no limit]
+    /// Wait at most this long; 0s means --try [default: no limit]
     ///
-    /// Nodes serve waiters in the order of arrival. If redsync cannot reach a quorum of nodes for longer than
-    /// the expiry, it stops waiting and exits with 69.
+    /// Nodes serve waiters in the order of arrival. Without a quorum of nodes, redsync retries for one expiry, and then
+    /// exits with 69. With --expiry 1h, that takes an hour, unless --wait is shorter.
     #[arg(short, long, value_name = "DUR", value_parser = duration::parse_or_zero, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Do not wait: exit at once if the lock is taken
     #[arg(short = 'n', long = "try", id = "no_wait")]
     no_wait: bool,
-    /// Take the lock as a reader: together with other readers, but not beside a client without --shared
+    /// Take the lock as a reader, beside other readers only
     ///
     /// Use it for commands that only read, next to others that write without --shared. All wait in one queue, so a
     /// stream of readers does not keep a writer out. A reader that crashes keeps writers out until its own lease
     /// expires. To write, release the lock and take it again without --shared.
     #[arg(long)]
     pub(crate) shared: bool,
-    /// Exit with N, from 0 to 255, if the lock is still taken when the wait ends [default: 75]
+    /// Exit with N, 0 to 255, if the lock stays taken [default: 75]
     #[arg(short = 'E', long, value_name = "N")]
     pub(crate) conflict_exit_code: Option<u8>,
-    /// The name that `status` shows for this client; blanks become `-` [default: HOST:PID]
+    /// This client's name in `status` [default: HOST:PID]
+    ///
+    /// Blanks become `-`.
     #[arg(long, value_name = "TEXT", value_parser = owner)]
     pub(crate) owner: Option<String>,
-    /// What `status` and `ls` show beside this client, such as 'nightly backup': up to 256 bytes
+    /// A note for `status` and `ls`: up to 256 bytes
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| Payload::new(text))]
     pub(crate) payload: Option<Payload>,
     /// Take the lock without a fence

@@ -9,6 +9,7 @@ use redsync::node::redacted;
 
 use crate::cli::commands::{Cli, Command};
 use crate::cli::options::{Global, RunArgs};
+use crate::cli::screens;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
 
@@ -23,7 +24,12 @@ pub(crate) fn parse(
         Some(Ok(OnlyRun { command: RunCommand::Run(run), global })) => {
             Cli { command: Command::Run(run), global }
         }
-        _ => Cli::try_parse_from(&words).map_err(unknown_option)?,
+        _ => Cli::try_parse_from(&words).map_err(|error| match error.kind() {
+            ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                screens::for_words(&words).try_get_matches_from(&words).err().unwrap_or(error)
+            }
+            _ => unknown_option(error),
+        })?,
     };
     let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
     if cli.global.quiet && cli.global.verbose {

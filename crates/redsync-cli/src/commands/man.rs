@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::io;
 
-use clap::{Command, CommandFactory};
+use clap::{Arg, Command, CommandFactory};
 use clap_mangen::Man;
 
 use crate::cli::Cli;
@@ -19,11 +19,14 @@ pub(crate) fn man() -> Result<Exit, Failure> {
 }
 
 fn render() -> io::Result<String> {
-    // Here, the end of the help has sections of its own. The title only has room for one line of the version.
-    let mut command = Cli::command().after_help("").version(env!("CARGO_PKG_VERSION"));
+    // The title only has room for one line of the version.
+    let mut command = Cli::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
-    let subcommands: Vec<Command> =
+    let mut subcommands: Vec<Command> =
         command.get_subcommands().filter(|command| command.get_name() != "help").cloned().collect();
+    // `run` comes first, because the others refer to it.
+    subcommands.sort_by_key(|command| command.get_name() != "run");
+    let mut described = Vec::new();
     let main = Man::new(command);
     let mut page = Vec::new();
     main.render_title(&mut page)?;
@@ -34,7 +37,7 @@ fn render() -> io::Result<String> {
     let mut page = String::from_utf8_lossy(&page).into_owned();
     page.push_str(".SH COMMANDS\n");
     for subcommand in subcommands {
-        page.push_str(&subsection(subcommand)?);
+        page.push_str(&subsection(subcommand, &mut described)?);
     }
     let _ = write!(page, ".SS Durations\n{}\n", escaped(DURATIONS));
     page.push_str(&table("EXIT STATUS", exit::CODES));
@@ -45,14 +48,29 @@ fn render() -> io::Result<String> {
     Ok(page)
 }
 
-/// Renders a subcommand as one subsection.
-fn subsection(command: Command) -> io::Result<String> {
+/// Renders a subcommand as one subsection. Only names the options that are `described` already, and adds the others.
+fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> {
     let title = command.get_display_name().unwrap_or(command.get_name()).replace('-', " ");
-    // The top of the page describes the common options.
-    let own =
-        command.mut_args(|argument| if argument.is_global_set() { argument.hide(true) } else { argument });
-    let has_options =
-        own.get_arguments().any(|argument| !argument.is_hide_set() && argument.get_id() != "help");
+    let mut repeated = Vec::new();
+    let own = command.mut_args(|argument| {
+        // The top of the page describes the common options.
+        if argument.is_global_set() || argument.is_hide_set() || argument.get_id() == "help" {
+            return argument.hide(true);
+        }
+        let is_same =
+            |other: &Arg| other.get_id() == argument.get_id() && other.get_help() == argument.get_help();
+        if let Some(long) = argument.get_long().filter(|_| described.iter().any(is_same)) {
+            repeated.push(format!("--{long}"));
+            return argument.hide(true);
+        }
+        described.push(argument.clone());
+        argument
+    });
+    let repeated = match repeated.is_empty() {
+        true => String::new(),
+        false => format!(".PP\nAs for run: {}.\n", escaped(&repeated.join(", "))),
+    };
+    let has_options = own.get_arguments().any(|argument| !argument.is_hide_set());
     let man = Man::new(own);
     let mut text = Vec::new();
     man.render_synopsis_section(&mut text)?;
@@ -62,7 +80,7 @@ fn subsection(command: Command) -> io::Result<String> {
     }
     let text = String::from_utf8_lossy(&text);
     let lines = text.lines().map(|line| if line.starts_with(".SH ") { ".PP" } else { line });
-    Ok(format!(".SS \"{title}\"\n{}\n", lines.collect::<Vec<_>>().join("\n")))
+    Ok(format!(".SS \"{title}\"\n{}\n{repeated}", lines.collect::<Vec<_>>().join("\n")))
 }
 
 fn table(title: &str, rows: Table) -> String {

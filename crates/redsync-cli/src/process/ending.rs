@@ -217,7 +217,7 @@ const TERM_GRACE: Duration = Duration::from_millis(20);
 /// The longest interval between repeated SIGKILLs.
 const MAX_KILL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long redsync waits, after the loss, for a command that it cannot end. `run --help` states this value.
+/// How long redsync waits, after the loss, for a command that it cannot end. The manual page states this value.
 ///
 /// Another client may hold the lock by then, so waiting protects nothing. It only lets the last line report
 /// how long a command ran without the lock.

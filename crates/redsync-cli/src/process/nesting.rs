@@ -83,7 +83,7 @@ pub(crate) async fn refuse_deadlock(fleet: &Fleet, name: &str) -> Result<(), Fai
             Exit::Usage,
             "would_deadlock",
             format!(
-                "lock {name:?} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `redsync run --help`)"
+                "lock {name:?} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `man redsync`)"
             ),
         )),
         _ => Ok(()),

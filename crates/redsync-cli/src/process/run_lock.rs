@@ -102,7 +102,7 @@ pub(crate) struct Margins {
 }
 
 impl Margins {
-    /// `run --help` describes these numbers.
+    /// The manual page describes these numbers.
     pub(crate) fn of(expiry: Duration) -> Self {
         Self {
             terminate: (expiry / 6).min(Duration::from_secs(2)),
