@@ -16,6 +16,9 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 
 #[track_caller]
 fn kill_outright(running: Running) {
+    // The command may be faster than redsync, which tells the watcher of it before it next sleeps.
+    let status = format!("/proc/{}/status", running.pid());
+    wait_until("redsync sleeps", SOON, || fs::read_to_string(&status).unwrap().contains("State:\tS"));
     running.signal(Signal::KILL);
     let outcome = running.outcome();
     assert_eq!(ended_by(&outcome), Some(9), "{outcome}");

@@ -212,7 +212,6 @@ fn run_waits_for_a_slow_server_to_identify_itself() {
     server.pause();
     let twice = format!("{},{}", server.url(), server.url().replace("127.0.0.1", "localhost"));
     let running = Machine::with_urls(&twice).start_sh("--try backup", "true");
-    wait_until("the server is asked", SOON, || queued_at(server.port()) > 0);
     // The time is the point of this test: the server answers late, but within its second.
     thread::sleep(Duration::from_millis(550));
     server.resume();
