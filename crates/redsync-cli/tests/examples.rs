@@ -149,7 +149,7 @@ impl Example {
             match words.next().unwrap_or_else(|| panic!("no lock in {self:?}")) {
                 "--node" => write!(nodes, " --node {}", words.next().unwrap()).unwrap(),
                 "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "--unknown" | "-E" => {
-                    _ = words.next()
+                    _ = words.next();
                 }
                 option if option.starts_with('-') => {}
                 name => return (name, nodes),

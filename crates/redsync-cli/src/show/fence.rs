@@ -84,7 +84,7 @@ pub(crate) fn advice(error: &Error) -> Option<String> {
 /// The error code of a node that cannot raise its counter.
 const UNCOUNTED: &str = "FENCE";
 
-/// The counter's key on a server, as `docs/servers.md` describes it. It shares the hash slot of the lock's
+/// The counter's key on a server, as `docs/protocol.md` describes it. It shares the hash slot of the lock's
 /// name.
 fn counter_key(name: &str) -> String {
     let tag = name.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
