@@ -1,7 +1,7 @@
 //! Reserves disk space for renewals.
 //!
 //! A renewal appends pages to the log (`-wal`). SQLite copies them to the database later. Neither file can
-//! grow on a full disk. So before a grant, the log has [`wal::ROOM`] bytes on disk, and the database has free
+//! grow on a full disk. So before a grant, the log has `wal::ROOM` bytes on disk, and the database has free
 //! pages on disk. When the log reaches its end on a full disk, it is copied to the database and continues at
 //! its front.
 //!
@@ -9,7 +9,6 @@
 //! `fallocate`. If blocks are smaller than 4 KiB, it does not reserve all of `-shm`.
 
 use super::store::Store;
-use super::wal;
 use crate::node::NodeFault;
 
 /// The smallest number of free pages, and the size of the text that is written and deleted to get more.
@@ -34,12 +33,12 @@ impl Store {
                 let fill = "INSERT OR REPLACE INTO redsync_meta VALUES ('room', ?1)";
                 change.transaction.execute(fill, [" ".repeat(FILLING)]).map(drop)
             })?;
-            self.copy_log()?;
+            self.copy_log("PASSIVE")?;
             self.change(|change| {
                 change.transaction.execute("DELETE FROM redsync_meta WHERE key = 'room'", []).map(drop)
             })?;
         } else if !self.is_on_disk()? {
-            self.copy_log()?;
+            self.copy_log("PASSIVE")?;
         }
         self.note_room();
         Ok(())
@@ -55,14 +54,10 @@ impl Store {
         Ok(std::fs::metadata(self.file()).is_ok_and(|file| file.len() >= needed.cast_unsigned()))
     }
 
-    fn copy_log(&mut self) -> Result<(), NodeFault> {
-        self.read(|connection| wal::copy(connection, "PASSIVE"))
-    }
-
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn reserve_log(&mut self) -> Result<(), NodeFault> {
         let log = super::files::beside(self.file(), "-wal");
-        wal::reserve(&log).map_err(|error| {
+        super::wal::reserve(&log).map_err(|error| {
             super::files::fault(error, |error| match error.kind() {
                 std::io::ErrorKind::StorageFull => format!("the disk that {} is on is full", log.display()),
                 _ => format!("{} cannot be extended: {error}", log.display()),

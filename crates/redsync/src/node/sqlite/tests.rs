@@ -110,6 +110,25 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
+#[test]
+fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
+    let directory = directory();
+    let path = directory.path().canonicalize().unwrap().join("locks.db");
+    let (ours, theirs) = (file(&directory), file(&directory));
+    ours.pragma_update(None, "journal_mode", "WAL").unwrap();
+    ours.execute_batch("CREATE TABLE logged (value)").unwrap();
+    let size = || path.metadata().unwrap().len();
+    let before = size();
+
+    theirs.execute_batch("BEGIN IMMEDIATE").unwrap();
+    super::wal::copy_without_writers(&ours, &path, Duration::ZERO).unwrap_err();
+    assert_eq!(size(), before);
+
+    theirs.execute_batch("COMMIT").unwrap();
+    super::wal::copy_without_writers(&ours, &path, Duration::ZERO).unwrap();
+    assert!(size() > before);
+}
+
 #[tokio::test]
 async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order() {
     let directory = directory();

@@ -1,9 +1,14 @@
 //! SQLite's write-ahead log: the file `-wal`.
+//!
+//! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another one writes: the "WAL-reset
+//! bug". A lost lease means two holders. A program's other dependencies may select such a version. Then SQLite never copies
+//! the log by itself, and this file excludes all writers during each copy.
 
-#[cfg(any(target_os = "linux", target_os = "android"))]
 use std::path::Path;
+use std::time::Duration;
 
-use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OpenFlags};
 
 /// The log's smallest size on disk: far more than the requests of one expiry write.
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -11,10 +16,54 @@ pub(super) const ROOM: u64 = 256 * (4_096 + 24) + 32;
 
 /// After this many pages, the log is copied to the database. It is kept short because a process that opens
 /// the file alone reads all of it.
-pub(super) const PAGES: u32 = 128;
+const PAGES: u32 = 128;
+
+/// About this many changes write [`PAGES`] pages.
+const CHANGES: u32 = 24;
+
+/// Lets SQLite copy the log by itself, if that is safe.
+pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
+    connection.pragma_update(None, "wal_autocheckpoint", if has_reset_bug() { 0 } else { PAGES })
+}
+
+/// Keeps the log short if SQLite does not. Chance decides, because a short-lived process would never reach a count.
+pub(super) fn before_change(connection: &Connection, file: &Path) {
+    if has_reset_bug() && rand::random_ratio(1, CHANGES) {
+        // If this copy fails, the log grows until the next one.
+        let _ = copy_without_writers(connection, file, Duration::from_millis(10));
+    }
+}
 
 /// Copies the log to the database. RESTART waits for readers, and the next change starts at the log's front.
-pub(super) fn copy(connection: &Connection, how: &str) -> rusqlite::Result<()> {
+/// A version with the bug does not wait for readers.
+pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
+    if has_reset_bug() {
+        return copy_without_writers(connection, file, Duration::from_secs(2));
+    }
+    checkpoint(connection, how)
+}
+
+/// Copies the log while a second connection has the write lock. FULL is no substitute: it goes on without a lock that is busy.
+pub(super) fn copy_without_writers(
+    connection: &Connection,
+    file: &Path,
+    wait: Duration,
+) -> rusqlite::Result<()> {
+    let writer = Connection::open_with_flags(
+        file,
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW,
+    )?;
+    writer.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    writer.busy_timeout(wait)?;
+    writer.execute_batch("BEGIN IMMEDIATE")?;
+    checkpoint(connection, "PASSIVE")
+}
+
+fn has_reset_bug() -> bool {
+    rusqlite::version_number() < 3_051_003
+}
+
+fn checkpoint(connection: &Connection, how: &str) -> rusqlite::Result<()> {
     connection.query_row(&format!("PRAGMA wal_checkpoint({how})"), [], |_| Ok(()))
 }
 
