@@ -1,0 +1,26 @@
+# Kubernetes may start two pods for one time, and each cluster starts its own. One of them makes the report.
+#   kubectl create secret generic redsync --from-literal=nodes=redis://HOST
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: report
+spec:
+  schedule: "0 * * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      template:
+        spec:
+          restartPolicy: Never
+          containers:
+            - name: report
+              # Your image, with the static `redsync` on its path.
+              image: report:1
+              # `--unknown run`: if the servers have lost their data, a second report is better than none.
+              command: ["redsync", "once", "--every", "1h", "--max-hold", "50m", "--unknown", "run", "report", "--"]
+              args: ["echo", "makes the report"]
+              env:
+                - name: REDSYNC_NODES
+                  valueFrom:
+                    secretKeyRef: { name: redsync, key: nodes }

@@ -1,0 +1,53 @@
+//! A unit test of your own code, without a server. The code takes a [`Redsync`], and the test passes one on `memory:`.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use redsync::{Error, Redsync};
+
+/// Withdraws `amount`. Returns false if the balance is too low.
+///
+/// # Errors
+///
+/// [`Error::Taken`] if the account stays locked for a second.
+pub async fn withdraw(locks: &Redsync, balance: &AtomicU64, amount: u64) -> Result<bool, Error> {
+    let work = async {
+        let Some(rest) = balance.load(SeqCst).checked_sub(amount) else { return false };
+        // Stands for the round trip to a database.
+        tokio::task::yield_now().await;
+        balance.store(rest, SeqCst);
+        true
+    };
+    locks.mutex("account").wait(Duration::from_secs(1)).run(work).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn two_withdrawals_do_not_overdraw_the_account() -> Result<(), Error> {
+        let locks = Redsync::connect(["memory:"]).await?;
+        let balance = AtomicU64::new(100);
+
+        let (first, second) =
+            tokio::try_join!(withdraw(&locks, &balance, 70), withdraw(&locks, &balance, 70))?;
+
+        assert_ne!(first, second);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_locked_account_keeps_its_balance() -> Result<(), Error> {
+        let locks = Redsync::connect(["memory:"]).await?;
+        let balance = AtomicU64::new(100);
+        let _other_holder = locks.mutex("account").lock().await?;
+
+        let refused = withdraw(&locks, &balance, 70).await;
+
+        assert!(matches!(refused, Err(Error::Taken { .. })), "{refused:?}");
+        assert_eq!(balance.load(SeqCst), 100);
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! Runs the recipes as processes, on real servers.
+
+mod instance;
+mod jobs;
+mod orders;
