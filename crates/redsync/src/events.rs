@@ -1,6 +1,6 @@
 //! Events for operators (`tracing`) and metrics (feature `metrics`).
 //!
-//! All names are here and in `docs/operating.md`. Names and fields are stable. Events contain the lock's
+//! All names are here and in `docs/monitoring.md`. Names and fields are stable. Events contain the lock's
 //! name; metrics never have it as a label, because there may be millions of locks.
 //!
 //! Units: event fields with a time are whole milliseconds and end in `_ms`. Metrics with a time are in

@@ -57,7 +57,7 @@
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
-//! `docs/safety.md` in the repository gives the reasons, and `docs/operating.md` is for operators.
+//! `docs/safety.md` in the repository gives the reasons, and `docs/troubleshooting.md` is for operators.
 //!
 //! # Modules
 //!
@@ -74,7 +74,7 @@
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: the same interface without async | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
-//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/operating.md` lists their names | |
+//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 

@@ -1,4 +1,4 @@
-//! Names and fields of events and metrics. Dashboards and alerts depend on them. `docs/operating.md` lists
+//! Names and fields of events and metrics. Dashboards and alerts depend on them. `docs/monitoring.md` lists
 //! them.
 
 mod support;

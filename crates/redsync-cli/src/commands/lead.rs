@@ -20,7 +20,7 @@ use crate::report::{Failure, Report};
 use crate::store::nodes::Fleet;
 use crate::text::duration::in_words;
 
-/// Campaigns and runs the command, again and again. See `docs/decisions/0024-a-leader-whose-command-ends.md`.
+/// Campaigns and runs the command, again and again. See `docs/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(
     fleet: &Fleet,
     args: &LeadArgs,

@@ -2,7 +2,7 @@
 //!
 //! A task ends with its runtime, and stalls with it: a current-thread runtime runs only inside `block_on`. So callers check
 //! the task whenever they use redsync. If it has ended or is overdue, they spawn another in their own runtime.
-//! `docs/decisions/0018-background-work-lives-in-the-callers-runtimes.md` says why redsync has no runtime of its own.
+//! `docs/decisions.md#background-work` says why redsync has no runtime of its own.
 
 use std::future::{Future, pending};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -15,7 +15,7 @@ use crate::clock::{Clock, Sleep};
 
 /// Spawns and counts the background tasks of one [`Redsync`](crate::Redsync).
 ///
-/// Each task ends by itself, because all its requests have deadlines. `docs/decisions/0001-background-work-runs-in-separate-tasks.md` says why there
+/// Each task ends by itself, because all its requests have deadlines. `docs/decisions.md#background-work` says why there
 /// is not one task for all. Spawning never blocks. Outside of a runtime, tasks go to the runtime in which redsync was
 /// first used. If that runtime has ended, it drops them.
 #[derive(Default)]

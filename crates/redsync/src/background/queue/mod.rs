@@ -290,7 +290,7 @@ impl Queue {
             }
         }
         if let TimeLeft::For(left) = entered.holder.time_left() {
-            // Waiters 1 and 2 in the node's queue ask when the lease ends, because waiter 1 may be gone (`decisions/0012`). Each
+            // Waiters 1 and 2 in the node's queue ask when the lease ends, because waiter 1 may be gone (protocol §7). Each
             // later position asks 20 ms after the one before.
             let behind = u32::try_from(view.position.saturating_sub(2).min(100)).unwrap_or(100);
             view.look_at = Some(now + left + CLOCK_MARGIN + STAGGER * behind);

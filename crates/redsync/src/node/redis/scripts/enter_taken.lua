@@ -2,7 +2,7 @@
 -- which handles all other cases.
 --
 -- A fast path: it precedes fence.lua, readers.lua and queue.lua, because to define their functions costs the server a fifth of
--- this request (docs/decisions/0019-fast-paths-of-the-redis-node.md).
+-- this request (docs/decisions.md#fast-paths).
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 local holder = redis.call('GET', LEASE)
