@@ -53,9 +53,10 @@ fn the_late_charge_of_a_paused_instance_is_refused() {
 
 #[test]
 fn after_sigterm_open_charges_finish_and_the_next_leader_waits_for_no_expiry() {
-    let mut shop = Shop::open(4 * DEADLINE);
+    let mut shop = Shop::open(Duration::from_secs(8));
 
-    shop.hand_over();
+    // A lease that is renewed has more than this left.
+    assert!(shop.hand_over() < Duration::from_secs(5));
 
     shop.audit();
 }
@@ -117,8 +118,8 @@ impl Shop {
         self.session.run("SELECT pg_advisory_unlock_all();").unwrap();
     }
 
-    /// Sends SIGTERM to the leader in mid-charge, and waits for the next leader.
-    fn hand_over(&mut self) {
+    /// Sends SIGTERM to the leader in mid-charge, and returns the time until the next leader starts.
+    fn hand_over(&mut self) -> Duration {
         wait_until("one instance leads and the other waits", DEADLINE, || {
             self.redis.waiting("orders:leader") > 0 && self.leader().is_some()
         });
@@ -128,10 +129,12 @@ impl Shop {
         let began = Instant::now();
         self.instances[leader].signal(Signal::TERM);
         wait_until("the other instance leads", DEADLINE, || self.leader() != Some(leader));
-        println!("the next leader starts {:.1?} after SIGTERM", began.elapsed());
+        let took = began.elapsed();
+        println!("the next leader starts {took:.1?} after SIGTERM");
         self.free_charge();
         self.instances[leader].await_success();
         self.await_charges();
+        took
     }
 
     /// Returns the instance with the latest term. Terms have equal length, so their text sorts them.

@@ -79,6 +79,17 @@ fn a_failed_release_does_not_fail_finished_work() {
     assert!(outcome.code == Some(0) && outcome.stderr.contains("may stay taken"), "{outcome}");
 }
 
+#[test]
+fn a_lock_delay_keeps_the_lock_closed_unless_the_program_says_that_it_is_done() {
+    for (last, code) in [("echo done", 0), ("true", 75)] {
+        let script = format!(
+            "(until [ -s held ]; do sleep 0.02; done; {last}) | $redsync hold --lock-delay 1m job > held && $redsync run --try job true"
+        );
+        let outcome = crate::support::finish(&mut Machine::new().shell(&script));
+        assert_eq!(outcome.code, Some(code), "{outcome}");
+    }
+}
+
 fn start(machine: &Machine, expiry: &str) -> (Running, PipeWriter) {
     let (reader, writer) = io::pipe().unwrap();
     (Running::start(machine.command(["hold", "--expiry", expiry, "job"]).stdin(reader)), writer)

@@ -31,6 +31,7 @@ fn redsync_reads_the_file_as_people_save_it() {
 fn a_faulty_file_runs_no_command_and_shows_no_password() {
     for (text, before, said) in [
         ("", "", "nodes: it names no node"),
+        ("127.0.0.1:1,password=hunter2 #b,ssl=True\n", "", "may belong to a path or password"),
         ("# redis://:hunter2@127.0.0.1:1\n", "", "nodes: it names no node"),
         ("\n'redis://:hunter2@127.0.0.1:1", "", "nodes: line 2: a quote"),
         ("redis://:hunter2@127.0.0.1:port", "", "(nodes from nodes)"),

@@ -368,8 +368,11 @@ mod metric {
             let labels = [("node", node.clone()), ("operation", operation.into()), ("error", failure.into())];
             both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1));
         }
-        let labels = [("node", node), ("operation", operation.into())];
-        both!(metrics::histogram!(NODE_SECONDS, &labels).record(took));
+        let node = Arc::<str>::from(node);
+        both!(
+            metrics::histogram!(NODE_SECONDS, "node" => Arc::clone(&node), "operation" => operation)
+                .record(took)
+        );
     }
 }
 

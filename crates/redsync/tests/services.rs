@@ -112,3 +112,23 @@ async fn a_loss_is_not_its_own_cause() {
         assert_eq!(error.to_string(), "lock \"b\" was lost: its time ran out");
     }
 }
+
+#[tokio::test]
+async fn a_shutdown_waits_for_a_release_that_is_under_way() {
+    let server = RedisServer::start();
+    let redsync = connect_to(&server).await;
+    let guard = redsync.mutex("name").timeout_factor(0.5).lock().await.unwrap();
+    server.pause();
+    tokio::spawn(guard.unlock());
+    assert!(timeout(Duration::from_millis(100), redsync.shutdown()).await.is_err());
+    server.resume();
+    assert!(redsync.shutdown().await);
+}
+
+#[tokio::test]
+async fn run_records_a_job_only_if_it_succeeds() {
+    let job = over(["memory:".to_owned()]).once("report", Duration::from_secs(3_600));
+    for (work, expected) in [(Err(1), Some(Err(1))), (Ok(2), Some(Ok(2))), (Ok(3), None)] {
+        assert_eq!(job.run(async { work }).await.unwrap(), expected);
+    }
+}

@@ -132,11 +132,13 @@ impl Service {
     }
 
     async fn lead(self: Arc<Self>) -> Result<(), redsync::Error> {
-        let election = self.locks.election("orders:leader").with(LockOptions::new().expiry(self.expiry));
+        // No fence protects this work, and a restarted server may have forgotten the leader.
+        let options = LockOptions::new().expiry(self.expiry).restart_guard(true);
+        let election = self.locks.election("orders:leader").with(options);
         let work = election.lead(|leadership| async move {
             println!("leads in term {}", leadership.term());
             // Stands for what only one instance may do, such as sending the charges to the bank.
-            std::future::pending().await
+            std::future::pending::<()>().await;
         });
         work.await
     }

@@ -20,8 +20,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let job = Job::new_async(schedule, move |_, _| {
         let report = report.clone();
         Box::pin(async move {
-            if let Err(error) = run(&report).await {
-                eprintln!("{error}");
+            match report.run(make_report()).await {
+                Ok(Some(Ok(()))) => {}
+                Ok(Some(Err(error))) => {
+                    eprintln!("the report failed, and the next caller repeats it: {error}")
+                }
+                Ok(None) => println!("skips the report"),
+                Err(error) => eprintln!("{error}"),
             }
         })
     })?;
@@ -36,11 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn run(report: &redsync::Once) -> Result<(), redsync::Error> {
-    let Some(turn) = report.begin().await? else {
-        println!("skips the report");
-        return Ok(());
-    };
-    turn.run(async { println!("makes the report") }).await?;
-    turn.finish().await
+async fn make_report() -> std::io::Result<()> {
+    println!("makes the report");
+    Ok(())
 }

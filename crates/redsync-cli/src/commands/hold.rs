@@ -4,11 +4,12 @@
 //! ended. So neither a signal nor a failed renewal releases the lock.
 
 use std::convert::Infallible;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read};
 use std::thread;
 use std::time::Duration;
 
 use redsync::{Error, Guards};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -56,9 +57,13 @@ pub(crate) async fn hold(
     held["expiry_ms"] = millis(expiry);
     print(&format!("{held}\n"))?;
 
+    let mut may_have_crashed = false;
     let exit = tokio::select! {
         biased;
-        _ = closed => Exit::Success,
+        has_written = closed => {
+            may_have_crashed = !matches!(has_written, Ok(true));
+            Exit::Success
+        }
         // The program gets as much time to stop as the command of `run`.
         () = until_left(&guards, Margins::of(expiry).terminate) => Exit::Lost,
         exit = signal_at_terminal(name, signals, report) => exit,
@@ -73,6 +78,11 @@ pub(crate) async fn hold(
         // The lease expires by itself, because the program may still work.
         drop(guards.into_leases());
         return Err(report_loss(name, left, &why));
+    }
+    if may_have_crashed && args.acquire.lock_delay.is_some_and(|delay| !delay.is_zero()) {
+        // The delay is for requests of a dead program that are still under way.
+        drop(guards.into_leases());
+        return Ok(exit);
     }
     match guards.unlock().await {
         Ok(()) => {}
@@ -97,12 +107,16 @@ fn refuse_file_as_stdin() -> Result<(), Failure> {
     }
 }
 
-fn read_stdin_to_end() {
-    // The program may have made the pipe non-blocking.
-    while io::copy(&mut io::stdin(), &mut io::sink())
-        .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    {
-        thread::sleep(POLL);
+/// Returns true if the program has written something.
+fn read_stdin_to_end() -> bool {
+    let mut has_written = false;
+    loop {
+        match io::stdin().read(&mut [0; 512]).map_err(|error| error.kind()) {
+            Ok(1..) => has_written = true,
+            // The program may have made the pipe non-blocking.
+            Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => thread::sleep(POLL),
+            Ok(0) | Err(_) => return has_written,
+        }
     }
 }
 
@@ -123,11 +137,11 @@ async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallib
     loop {
         guards.at_risk().await;
         let end = guards.valid_until();
-        let _ = print(&format!("{}\n", event("at_risk", name, guards.remaining())));
+        print_if_read(&event("at_risk", name, guards.remaining()));
         while guards.valid_until() <= end || guards.remaining() <= expiry / 2 {
             sleep(POLL).await;
         }
-        let _ = print(&format!("{}\n", event("renewed", name, guards.remaining())));
+        print_if_read(&event("renewed", name, guards.remaining()));
     }
 }
 
@@ -136,8 +150,16 @@ fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
     let mut lost = event("lost", name, left);
     lost["message"] = json!(message);
     // The exit code tells a program that has closed stdout.
-    let _ = print(&format!("{lost}\n"));
+    print_if_read(&lost);
     Failure::new(Exit::Lost, "lost", message)
+}
+
+/// Drops `event` if stdout is full. To wait there would stop the renewals, and the exit that tells of a loss.
+fn print_if_read(event: &Value) {
+    let stdout = io::stdout();
+    if poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&Timespec::default())) != Ok(0) {
+        let _ = print(&format!("{event}\n"));
+    }
 }
 
 fn event(event: &str, name: &str, left: Duration) -> Value {

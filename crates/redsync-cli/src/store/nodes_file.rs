@@ -90,8 +90,16 @@ fn addresses(bytes: &[u8]) -> Result<Vec<String>, String> {
     let mut addresses = Vec::new();
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
-        let line =
-            marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace)).unwrap_or(line);
+        let before = marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
+        if before.is_some_and(|before| {
+            !before.contains('#')
+                && ["sqlite:", "password="].iter().any(|mark| before.to_lowercase().contains(mark))
+        }) {
+            return Err(format!(
+                "line {number}: its # may belong to a path or password; give a comment a line of its own"
+            ));
+        }
+        let line = before.unwrap_or(line);
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
         }

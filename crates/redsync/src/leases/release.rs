@@ -16,6 +16,8 @@ impl LeaseSet {
     /// Unless `wait_for_all` is set, a background task waits for answers that cannot change the result.
     pub(crate) async fn release(self: &Arc<Self>) -> Result<(), Error> {
         let now = self.core.attend_caller()?;
+        // The guard ends before the release leaves. A shutdown waits for that, too.
+        let _release = self.core.tasks.announce();
         let mut ballot = self.ask_to_release(false, now);
         ballot.decide(self.config.options().fail_fast).await;
         let result = ballot.result(&self.config.claim.name);

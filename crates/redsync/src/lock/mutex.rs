@@ -57,7 +57,9 @@ impl Mutex {
     /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then expires, and the event
-    /// `work is done, but its release failed` has the error.
+    /// `work is done, but its release failed` has the error. That includes a release that finds the lease gone, because a node lost
+    /// it or an operator forced it. Another client may then have worked at the same time. To act on that, use [`lock`](Mutex::lock) and
+    /// [`Guard::unlock`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

@@ -90,6 +90,30 @@ impl Once {
         Self { runs_if_unknown: Some(runs), ..self }
     }
 
+    /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`. Returns `None` if the job has
+    /// run.
+    ///
+    /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does. The next caller may then do the job again.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`, and leaves the job to the next caller.
+    pub async fn run<T, E>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<Option<Result<T, E>>, Error> {
+        let Some(turn) = self.begin().await? else { return Ok(None) };
+        let output = turn.run(work).await?;
+        if output.is_ok() {
+            _ = turn.finish().await.inspect_err(crate::events::done_unreleased);
+        }
+        Ok(Some(output))
+    }
+
     /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller came.
     ///
     /// # Errors

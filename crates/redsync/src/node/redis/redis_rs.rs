@@ -21,7 +21,7 @@ use crate::node::{Answer, NodeFault};
 /// use redsync::redis::{RedisNode, RedisRs};
 ///
 /// let client = redis::Client::open("redis://10.0.0.1")?;
-/// let connection = client.get_multiplexed_async_connection().await?;
+/// let connection = client.get_connection_manager().await?;
 ///
 /// let node = RedisNode::with_client(RedisRs::new("redis://10.0.0.1", connection));
 /// let redsync = Redsync::new([node])?;
