@@ -62,7 +62,14 @@ async fn a_release_skips_killed_waiters_at_once() {
         for round in 0..ROUNDS {
             let name = &format!("round-{round}");
             let mut workers = Fleet::start(4, &servers);
-            let holder = redsync.mutex(name).expiry(EXPIRY).fail_fast(false).lock().await.unwrap();
+            let holder = redsync
+                .mutex(name)
+                .expiry(EXPIRY)
+                .timeout_factor(0.25)
+                .fail_fast(false)
+                .lock()
+                .await
+                .unwrap();
             for number in 0..4 {
                 workers.enter(number, Entry::new(number, name).expiry(EXPIRY));
                 // The clocks that tickets come from agree to within milliseconds.
@@ -85,7 +92,8 @@ async fn a_stopped_waiter_delays_others_by_one_expiry_and_gets_the_lock_after_it
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         let mut workers = Fleet::start(2, &servers);
-        let holder = redsync.mutex("name").expiry(EXPIRY).fail_fast(false).lock().await.unwrap();
+        let holder =
+            redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25).fail_fast(false).lock().await.unwrap();
         workers.enter(0, Entry::new(0, "name").expiry(EXPIRY));
         // The clocks that tickets come from agree to within milliseconds.
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -134,8 +142,9 @@ async fn a_dropped_wait_leaves_the_queue() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
-        let holder = redsync.mutex("name").expiry(EXPIRY).fail_fast(false).lock().await.unwrap();
-        let mut wait = ManualWait::new(redsync.mutex("name").expiry(EXPIRY));
+        let holder =
+            redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25).fail_fast(false).lock().await.unwrap();
+        let mut wait = ManualWait::new(redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25));
         wait.poll_until_in_queue(&servers, "name", 1);
         drop(wait);
         wait_until("the queue is empty", Duration::from_millis(500), || {
@@ -153,13 +162,14 @@ async fn time_until_second_holder(
 ) -> Duration {
     let servers = servers(nodes);
     let (redsync, other) = (connect(&servers).await, connect(&servers).await);
-    let holder = other.mutex("name").expiry(EXPIRY).fail_fast(false).lock().await.unwrap();
+    let holder =
+        other.mutex("name").expiry(EXPIRY).timeout_factor(0.25).fail_fast(false).lock().await.unwrap();
     let token = holder.token().as_str().to_owned();
-    let mut first = ManualWait::new(redsync.mutex("name").expiry(EXPIRY));
+    let mut first = ManualWait::new(redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25));
     first.poll_until_in_queue(&servers, "name", 1);
     // The clocks that tickets come from agree to within milliseconds.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let mutex = other.mutex("name").expiry(EXPIRY);
+    let mutex = other.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
     let second = tokio::spawn(async move { mutex.lock().await });
     wait_for_queue(&servers, "name", 2);
     holder.unlock().await.unwrap();
@@ -196,11 +206,14 @@ async fn a_granted_wait_that_is_never_polled_blocks_others_for_one_expiry_at_mos
 async fn time_after_single_poll(redsync: &Redsync, other: &Redsync) -> Duration {
     // Sometimes the nodes answer within the first poll, and the wait returns a guard. Then the test tries
     // again.
-    let _left = std::iter::repeat_with(|| ManualWait::new(redsync.mutex("name").expiry(EXPIRY)))
-        .find_map(|mut wait| (!wait.poll_once()).then_some(wait));
+    let _left =
+        std::iter::repeat_with(|| ManualWait::new(redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25)))
+            .find_map(|mut wait| (!wait.poll_once()).then_some(wait));
     // The requests of that poll reach the nodes before those of the other client.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let (took, guard) = timed(timeout(EXPIRY + DEADLINE, other.mutex("name").expiry(EXPIRY).lock())).await;
+    let (took, guard) =
+        timed(timeout(EXPIRY + DEADLINE, other.mutex("name").expiry(EXPIRY).timeout_factor(0.25).lock()))
+            .await;
     guard.expect("the other client gets the lock").unwrap().unlock().await.unwrap();
     took
 }

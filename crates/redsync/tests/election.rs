@@ -63,8 +63,13 @@ impl Drop for Work {
 async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
     for stores in Stores::of_each_kind() {
         // Without renewal, the leader loses its lock.
-        let first =
-            stores.client().await.election("scheduler").expiry(Duration::from_millis(400)).renew(false);
+        let first = stores
+            .client()
+            .await
+            .election("scheduler")
+            .expiry(Duration::from_millis(400))
+            .timeout_factor(0.5)
+            .renew(false);
         let second = stores.client().await.election("scheduler");
         let ended = Arc::new(Mutex::new(Vec::new()));
         let (starts, started) = (Arc::new(AtomicU32::new(0)), Arc::new(tokio::sync::Notify::new()));
@@ -154,7 +159,7 @@ async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
 async fn an_outage_does_not_end_a_candidate() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let election = redsync.election("scheduler").expiry(Duration::from_millis(200));
+    let election = redsync.election("scheduler").expiry(Duration::from_millis(200)).timeout_factor(0.5);
     server.pause();
     assert_eq!(election.campaign().await.unwrap_err().kind(), ErrorKind::NoQuorum);
     let leading = tokio::spawn(async move { election.lead(async |_| "led").await });

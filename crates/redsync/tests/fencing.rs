@@ -259,7 +259,8 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
 async fn an_expired_holder_has_a_smaller_fence_than_the_next() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").expiry(Duration::from_millis(100)).renew(false).fenced();
+    let mutex =
+        redsync.mutex("name").expiry(Duration::from_millis(100)).timeout_factor(0.5).renew(false).fenced();
     let lapsed = mutex.lock().await.unwrap();
     let next = take_fence(&redsync).await;
     assert!(lapsed.fence() < next);
@@ -419,7 +420,7 @@ async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
         let redsync = over(servers.iter().map(RedisServer::url));
         let (is_over, had, lapsed) = (Arc::clone(&is_over), Arc::clone(&had), Arc::clone(&lapsed));
         clients.push(tokio::spawn(async move {
-            let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).fenced();
+            let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25).fenced();
             while !is_over.load(Ordering::Relaxed) {
                 // The wait fails if a server is down for longer than the expiry.
                 let Ok(guard) = mutex.lock().await else { continue };

@@ -17,7 +17,7 @@ const SHORT: Duration = Duration::from_millis(300);
 /// Returns a guard that has expired on its own clock and on `server`'s.
 async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
     let name = mutex.name().to_owned();
-    let guard = mutex.expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = mutex.expiry(SHORT).timeout_factor(0.5).renew(false).lock().await.unwrap();
     wait_until("the guard and its key have expired", DEADLINE, || {
         !guard.is_valid() && server.get(&name).is_none()
     });

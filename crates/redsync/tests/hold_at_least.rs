@@ -14,7 +14,7 @@ const LONG_HOLD: Duration = Duration::from_secs(6);
 const EXPIRY: Duration = Duration::from_millis(500);
 
 fn held(redsync: &Redsync) -> Mutex {
-    redsync.mutex("report").expiry(Duration::from_secs(3)).hold_at_least(HOLD)
+    redsync.mutex("report").expiry(Duration::from_secs(3)).timeout_factor(0.25).hold_at_least(HOLD)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,9 +45,9 @@ async fn a_least_hold_may_be_longer_than_the_expiry() {
         let (first, second) = (stores.client().await, stores.client().await);
         let short = Duration::from_millis(500);
         let began = Instant::now();
-        drop(held(&first).expiry(short).lock().await.unwrap());
+        drop(held(&first).expiry(short).timeout_factor(0.5).lock().await.unwrap());
 
-        let guard = second.mutex("report").expiry(short).lock().await.unwrap();
+        let guard = second.mutex("report").expiry(short).timeout_factor(0.5).lock().await.unwrap();
 
         assert!(began.elapsed() >= HOLD, "{}: free after {:?}", stores.kind, began.elapsed());
         guard.unlock().await.unwrap();
@@ -94,7 +94,7 @@ async fn a_least_hold_keeps_the_fence_counter() {
         let fence = first.fence();
         first.unlock().await.unwrap();
 
-        let second = mutex.expiry(Duration::from_millis(900)).lock().await.unwrap();
+        let second = mutex.expiry(Duration::from_millis(900)).timeout_factor(0.5).lock().await.unwrap();
 
         assert!(fence < second.fence(), "{}", stores.kind);
         second.unlock().await.unwrap();
@@ -134,7 +134,9 @@ async fn a_lost_lock_is_not_kept_closed() {
 async fn restarted_servers_keep_a_closed_lock_closed() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let short = |redsync: &Redsync| redsync.mutex("report").expiry(EXPIRY).hold_at_least(LONG_HOLD);
+    let short = |redsync: &Redsync| {
+        redsync.mutex("report").expiry(EXPIRY).timeout_factor(0.5).hold_at_least(LONG_HOLD)
+    };
     let began = Instant::now();
     // The servers have started a moment ago, and no lease is older.
     short(&redsync).restart_guard(false).lock().await.unwrap().unlock().await.unwrap();

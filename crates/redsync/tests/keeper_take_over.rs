@@ -40,7 +40,7 @@ fn a_replaced_keeper_does_not_consume_the_notifications_of_its_successor() {
     let is_held = held_in_some_round(|| {
         let redsync = in_memory();
         let (stalled, healthy) = (current_thread(), multi_thread(2));
-        let first = redsync.mutex("first").expiry(300 * MILLIS).renew(false);
+        let first = redsync.mutex("first").expiry(300 * MILLIS).timeout_factor(0.5).renew(false);
         let _first = stalled.block_on(async {
             let guard = first.lock().await.unwrap();
             // Long enough for the keeper to start in this runtime.
@@ -54,7 +54,7 @@ fn a_replaced_keeper_does_not_consume_the_notifications_of_its_successor() {
             let long = redsync.mutex("long").expiry(Duration::from_secs(60)).lock().await.unwrap();
             // Long enough for the new keeper to start and to sleep until the renewal of the long lock.
             sleep(100 * MILLIS).await;
-            (long, redsync.mutex("short").expiry(600 * MILLIS).lock().await.unwrap())
+            (long, redsync.mutex("short").expiry(600 * MILLIS).timeout_factor(0.5).lock().await.unwrap())
         });
         // Several expiries of the short lock.
         thread::sleep(2_000 * MILLIS);

@@ -11,7 +11,7 @@ const EXPIRY: Duration = Duration::from_millis(600);
 const DELAY: Duration = Duration::from_millis(1200);
 
 fn delayed(redsync: &Redsync) -> Mutex {
-    redsync.mutex("mail").expiry(EXPIRY).lock_delay(DELAY)
+    redsync.mutex("mail").expiry(EXPIRY).timeout_factor(0.5).lock_delay(DELAY)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -209,7 +209,9 @@ async fn servers_that_lost_their_data_do_not_say_that_a_job_is_due() {
     let urls = servers.iter().map(RedisServer::url);
     let redsync = Redsync::builder().restart_guard(true).urls(urls).connect().await.unwrap();
     // The lock's own quarantine is short.
-    let job = redsync.once("report", LONG).with(LockOptions::new().expiry(Duration::from_millis(500)));
+    let job = redsync
+        .once("report", LONG)
+        .with(LockOptions::new().expiry(Duration::from_millis(500)).timeout_factor(0.5));
 
     let error = job.begin().await.unwrap_err();
 
@@ -238,7 +240,7 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
     let redsync = Redsync::builder().restart_guard(true).urls(urls).connect().await.unwrap();
     let job = redsync
         .once("report", Duration::from_secs(seconds))
-        .with(LockOptions::new().expiry(Duration::from_millis(500)));
+        .with(LockOptions::new().expiry(Duration::from_millis(500)).timeout_factor(0.5));
     assert_eq!(job.begin().await.unwrap_err().kind(), ErrorKind::NoQuorum, "it may have run in this period");
 
     // The servers' clocks tell when the next period begins.
@@ -289,7 +291,9 @@ async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
     }
 
     let after = Redsync::builder().restart_guard(true).urls(urls()).connect().await.unwrap();
-    let job = after.once("report", PERIOD).with(LockOptions::new().expiry(Duration::from_millis(500)));
+    let job = after
+        .once("report", PERIOD)
+        .with(LockOptions::new().expiry(Duration::from_millis(500)).timeout_factor(0.5));
 
     let error = job.clone().at_most_once().begin().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum, "the last moments may be missing: {error}");

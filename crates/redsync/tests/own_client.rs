@@ -61,7 +61,13 @@ async fn a_custom_client_passes_on_server_errors() {
     server.command(&["RPUSH", "queue", "job"]);
     let redsync = redsync_with_plain_client(&server).await;
 
-    let error = redsync.mutex("queue").expiry(Duration::from_secs(2)).try_lock().await.unwrap_err();
+    let error = redsync
+        .mutex("queue")
+        .expiry(Duration::from_secs(2))
+        .timeout_factor(0.25)
+        .try_lock()
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     assert!(error.to_string().contains("WRONGTYPE"), "{error}");

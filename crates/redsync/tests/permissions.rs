@@ -295,5 +295,14 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
 
     let server = server_with(&format!("{} {RULES}", documented_rules()));
     let redsync = connect(&server).await.unwrap();
-    redsync.mutex("lock:a").expiry(Duration::from_millis(100)).lock().await.unwrap().unlock().await.unwrap();
+    redsync
+        .mutex("lock:a")
+        .expiry(Duration::from_millis(100))
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }

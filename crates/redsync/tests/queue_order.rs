@@ -280,7 +280,8 @@ async fn the_second_waiter_asks_with_the_first_when_a_lost_holders_lease_ends() 
     let mut late = Vec::new();
     for round in 0..7 {
         let name = format!("round-{round}");
-        let [leases, first, second] = [(); 3].map(|()| over([server.url()]).mutex(&name).expiry(EXPIRY));
+        let [leases, first, second] =
+            [(); 3].map(|()| over([server.url()]).mutex(&name).expiry(EXPIRY).timeout_factor(0.25));
         let holder = leases.renew(false).lock().await.unwrap();
         let is_in_queue =
             |waiting| wait_until("the waiter is in the queue", DEADLINE, || server.waiting(&name) == waiting);

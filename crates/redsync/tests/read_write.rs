@@ -151,7 +151,7 @@ async fn a_dead_reader_costs_its_own_expiry() {
     let lock = redsync.rw_mutex("name");
     let died = Instant::now();
     // Nobody renews or releases it.
-    lock.read().expiry(EXPIRY).renew(false).lock().await.unwrap().into_lease();
+    lock.read().expiry(EXPIRY).timeout_factor(0.25).renew(false).lock().await.unwrap().into_lease();
     let other = lock.read().expiry(Duration::from_secs(3_600)).lock().await.unwrap();
     // It renews its place too rarely to see by itself that the lease got shorter.
     let write = lock.write().expiry(Duration::from_secs(3_600));
@@ -216,7 +216,7 @@ async fn an_operator_ends_the_leases_of_all_readers() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let lock = redsync.rw_mutex("name");
-    let mutex = lock.read().expiry(Duration::from_secs(2));
+    let mutex = lock.read().expiry(Duration::from_secs(2)).timeout_factor(0.25);
     let readers = [mutex.fenced().lock().await.unwrap().into(), mutex_of(&redsync).lock().await.unwrap()];
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     assert_eq!(holder.to_string(), "readers");
@@ -233,7 +233,7 @@ async fn an_operator_ends_the_leases_of_all_readers() {
 }
 
 fn mutex_of(redsync: &Redsync) -> redsync::Mutex {
-    redsync.rw_mutex("name").read().expiry(Duration::from_secs(2))
+    redsync.rw_mutex("name").read().expiry(Duration::from_secs(2)).timeout_factor(0.25)
 }
 
 #[tokio::test]
@@ -320,7 +320,8 @@ async fn no_writer_holds_beside_anybody() {
                 while Instant::now() < end {
                     let mut random = random(turn.fetch_add(1, Ordering::Relaxed));
                     let writes = random.random_range(0..4) == 0;
-                    let mutex = if writes { lock.write() } else { lock.read() }.expiry(EXPIRY);
+                    let mutex =
+                        if writes { lock.write() } else { lock.read() }.expiry(EXPIRY).timeout_factor(0.25);
                     let mutex = mutex.wait(end.saturating_duration_since(Instant::now()) + EXPIRY * 2);
                     let hold = Duration::from_micros(random.random_range(0..3_000));
                     sleep(Duration::from_micros(random.random_range(0..6_000))).await;

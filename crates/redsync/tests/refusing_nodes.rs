@@ -259,10 +259,11 @@ async fn the_error_for_a_replica_asks_for_its_primary() {
 async fn the_error_names_a_server_that_loads_its_data() {
     // 0.1 ms for each key, so that loading takes more than a second.
     let server = RedisServer::builder().persistent().config("key-load-delay", "100").start();
-    let script = "for n = 1, 12000 do redis.call('SET', 'key:' .. n, n) end";
+    let script = "for n = 1, 16000 do redis.call('SET', 'key:' .. n, n) end";
     server.command(&["EVAL", script, "0"]);
     let redsync = connect_to(&server).await;
-    let mutex = redsync.mutex("name").wait(Wait::tries(1));
+    // While it loads, the server answers once in 1,024 keys. A new connection needs several answers.
+    let mutex = redsync.mutex("name").wait(Wait::tries(1)).timeout_factor(0.5);
     let began = Instant::now();
 
     let errors = thread::scope(|scope| {
@@ -328,7 +329,8 @@ async fn the_error_names_a_queue_key_of_another_type() {
         let holder = redsync.mutex(name).lock().await.unwrap();
         server.command(&["SET", line, "something else"]);
 
-        let waiting = redsync.mutex(name).expiry(Duration::from_secs(2)).lock().await.unwrap_err();
+        let waiting =
+            redsync.mutex(name).expiry(Duration::from_secs(2)).timeout_factor(0.25).lock().await.unwrap_err();
         let unlocked = holder.unlock().await.unwrap_err();
 
         let text = format!("the key {line:?} holds something other than the queue of this lock; delete it");
@@ -433,7 +435,7 @@ async fn a_new_holder_repairs_one_invalid_counter() {
         let redsync = connect(&servers).await;
 
         // The next renewal repairs the counter.
-        let guard = redsync.mutex("name").expiry(EXPIRY).fenced().lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25).fenced().lock().await.unwrap();
 
         wait_until("the counter is repaired", DEADLINE, || counts_to(&servers[0], guard.fence()));
         assert!(guard.is_valid(), "{command:?}");

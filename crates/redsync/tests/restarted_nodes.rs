@@ -125,8 +125,11 @@ async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
     let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
     // The default of 32 tries would end after a third of a second.
-    let mutex =
-        redsync.mutex("name").expiry(2 * SECOND).wait(Wait::tries(32).retry_delay(Duration::from_millis(10)));
+    let mutex = redsync
+        .mutex("name")
+        .expiry(2 * SECOND)
+        .timeout_factor(0.25)
+        .wait(Wait::tries(32).retry_delay(Duration::from_millis(10)));
 
     let (took, locked) = timed(timeout(DEADLINE, mutex.lock())).await;
 
@@ -139,7 +142,8 @@ async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
     let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
 
-    let (took, locked) = timed(timeout(DEADLINE, redsync.mutex("name").expiry(2 * SECOND).lock())).await;
+    let (took, locked) =
+        timed(timeout(DEADLINE, redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock())).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
     assert!(took > SECOND && took < 5 * SECOND, "{took:?}");
@@ -208,7 +212,7 @@ async fn a_mutex_can_turn_the_restart_guard_off() {
 async fn a_valid_guard_can_be_extended_with_a_restarted_minority() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
-    let guard = redsync.mutex("name").expiry(2 * SECOND).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock().await.unwrap();
     servers[1].kill();
     servers[1].restart();
 
@@ -320,7 +324,7 @@ async fn a_promoted_replica_does_not_vote_after_a_health_check() {
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).try_lock().await);
+    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -328,7 +332,7 @@ async fn a_promoted_replica_does_not_vote_after_it_refused_a_lock() {
     let primary = RedisServer::start();
     let replica = replica_past_quarantine(&primary);
     let redsync = guarded(std::slice::from_ref(&replica)).await;
-    let mutex = redsync.mutex("name").expiry(SHORT);
+    let mutex = redsync.mutex("name").expiry(SHORT).timeout_factor(0.5);
     let refused = mutex.try_lock().await.unwrap_err();
     assert_contains(&refused.to_string(), &["read-only replica"]);
 
@@ -345,7 +349,7 @@ async fn a_promoted_replica_does_not_vote_for_a_client_that_was_connected() {
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).try_lock().await);
+    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -359,7 +363,7 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote() {
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).try_lock().await);
+    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,7 +371,7 @@ async fn a_promoted_replica_does_not_vote_after_a_reconnect() {
     let primary = RedisServer::start();
     let replica = replica_past_quarantine(&primary);
     let redsync = guarded(std::slice::from_ref(&replica)).await;
-    let mutex = redsync.mutex("name").expiry(SHORT);
+    let mutex = redsync.mutex("name").expiry(SHORT).timeout_factor(0.5);
     promote(&replica);
     // The first vote after the promotion, and the first after the client has seen the promotion.
     assert_withheld(mutex.try_lock().await);
@@ -394,7 +398,7 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote_in_repeated_tri
     promote(&replica);
 
     for _ in 0..5 {
-        assert_withheld(redsync.mutex("name").expiry(SHORT).try_lock().await);
+        assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
     }
 }
 
@@ -406,7 +410,8 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
     redsync.health_warnings().await.unwrap();
     promote(&replica);
 
-    let (took, locked) = timed(timeout(DEADLINE, redsync.mutex("name").expiry(SHORT).lock())).await;
+    let (took, locked) =
+        timed(timeout(DEADLINE, redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).lock())).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
     assert!(took < 4 * SECOND, "{took:?}");
@@ -452,7 +457,7 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
     let node = RedisNode::with_client(client);
     let redsync = Redsync::builder().nodes(node).restart_guard(true).build().unwrap();
 
-    let locked = timeout(DEADLINE, redsync.mutex("name").expiry(SECOND).lock()).await;
+    let locked = timeout(DEADLINE, redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
 }

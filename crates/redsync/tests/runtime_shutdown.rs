@@ -56,7 +56,7 @@ fn pair(flavour: usize) -> [Runtime; 2] {
 fn orphan(runtime: Runtime, server: &RedisServer) -> Guard {
     let guard = runtime.block_on(async {
         let redsync = connect_to(server).await;
-        redsync.mutex("name").expiry(SECOND).lock().await.unwrap()
+        redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock().await.unwrap()
     });
     drop(runtime);
     guard
@@ -71,7 +71,7 @@ fn a_runtime_that_ends_while_guards_are_renewed_neither_panics_nor_hangs() {
                 let redsync = connect(&servers).await;
                 let mut guards = Vec::new();
                 for number in 0..50 {
-                    let mutex = redsync.mutex(number.to_string()).expiry(SECOND / 2);
+                    let mutex = redsync.mutex(number.to_string()).expiry(SECOND / 2).timeout_factor(0.5);
                     guards.push(mutex.lock().await.unwrap());
                 }
                 servers.iter().for_each(RedisServer::pause);
@@ -106,7 +106,7 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
 
     let _guard = runtime.block_on(async {
         let redsync = connect_to(&server).await;
-        let guard = redsync.mutex("name").expiry(SECOND).lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock().await.unwrap();
         // Until the guard has been renewed.
         tokio::time::sleep(SECOND / 2).await;
         guard
@@ -164,7 +164,7 @@ fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stall
     let [first, another] = [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
     let server = RedisServer::start();
     let redsync = first.block_on(connect_to(&server));
-    let guard = first.block_on(redsync.mutex("name").expiry(SECOND).lock()).unwrap();
+    let guard = first.block_on(redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).unwrap();
     server.pause();
 
     // No thread drives the first runtime any more, but it still exists.
@@ -199,7 +199,7 @@ fn a_runtime_that_awaits_the_lost_signal_takes_over_renewal_when_the_first_ends(
             let server = RedisServer::start();
             let guard = runtime.block_on(async {
                 let redsync = connect_to(&server).await;
-                redsync.mutex("name").expiry(SECOND).lock().await.unwrap()
+                redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock().await.unwrap()
             });
             let signal = guard.lost();
             let waiting = move || another.block_on(async { timeout(2 * SECOND, signal).await.is_err() });
@@ -220,7 +220,8 @@ fn a_runtime_that_takes_another_lock_takes_over_renewal() {
             let [runtime, another] = pair(flavour);
             let server = RedisServer::start();
             let redsync = runtime.block_on(connect_to(&server));
-            let guard = runtime.block_on(redsync.mutex("name").expiry(SECOND).lock()).unwrap();
+            let guard =
+                runtime.block_on(redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).unwrap();
             drop(runtime);
             another.block_on(async {
                 let _other = redsync.mutex("other").lock().await.unwrap();
@@ -255,13 +256,14 @@ fn end_with_guards_alive(way: &str, url: &str) {
         let redsync = redsync::Redsync::connect([url]).await.unwrap();
         let mut guards = Vec::new();
         for number in 0..10 {
-            let mutex = redsync.mutex(format!("{way} {number}")).expiry(SECOND);
+            let mutex = redsync.mutex(format!("{way} {number}")).expiry(SECOND).timeout_factor(0.25);
             guards.push(mutex.lock().await.unwrap());
         }
         guards
     });
     let redsync = blocking::Redsync::connect([url]).unwrap();
-    let without_async = redsync.mutex(format!("{way} without async")).expiry(SECOND).lock().unwrap();
+    let without_async =
+        redsync.mutex(format!("{way} without async")).expiry(SECOND).timeout_factor(0.25).lock().unwrap();
     // Until renewals have started.
     thread::sleep(SECOND / 2);
 
@@ -324,7 +326,7 @@ fn a_process_that_drops_its_runtime_before_its_guards_exits_normally() {
 fn hold_past_expiry() -> Option<(RedisServer, blocking::Guard)> {
     let server = RedisServer::start();
     let redsync = blocking::Redsync::connect([server.url()]).unwrap();
-    let guard = redsync.mutex("name").expiry(SECOND).lock().unwrap();
+    let guard = redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock().unwrap();
     drop(redsync);
     // Longer than the guard lasts without renewal.
     thread::sleep(3 * SECOND / 2);
@@ -361,7 +363,7 @@ fn delay_of_a_blocking_loss() -> Duration {
     let mut best = Duration::MAX;
     for round in 0..ROUNDS {
         let (reported, lost) = mpsc::channel();
-        let mutex = redsync.mutex(format!("round {round}")).expiry(SECOND);
+        let mutex = redsync.mutex(format!("round {round}")).expiry(SECOND).timeout_factor(0.25);
         let mutex = mutex.on_lost(move |_| reported.send(SystemClock.now()).unwrap());
         let guard = mutex.lock().unwrap();
         servers.iter().for_each(RedisServer::pause);

@@ -179,7 +179,8 @@ fn waits(server: &RedisServer, name: &str) -> usize {
 async fn the_slot_of_a_dead_holder_is_free_after_its_expiry() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND * 2);
+    let semaphore =
+        |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
     let (dead, alive) = (semaphore(&ann).acquire().await.unwrap(), semaphore(&ann).acquire().await.unwrap());
     let slot = dead.slot();
     let began = Instant::now();
@@ -340,7 +341,7 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
         let urls = (0..3).map(|node| if node == cut_off { proxy.url() } else { servers[node].url() });
         let redsync = over(urls);
         redsync.check_nodes().await.unwrap();
-        let semaphore = redsync.semaphore("render", 2).expiry(SECOND * 2);
+        let semaphore = redsync.semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
         semaphore.acquire().await.unwrap().release().await.unwrap();
         // The node still gets the requests, but the caller does not learn of that.
         proxy.drop_replies();
@@ -363,7 +364,8 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
 async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-        let semaphore = |redsync: &Redsync, slots| redsync.semaphore("render", slots).expiry(SECOND);
+        let semaphore =
+            |redsync: &Redsync, slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.25);
         let permit = semaphore(&ann, 2).acquire().await.unwrap();
         // The mark is renewed with the permit.
         sleep(SECOND * 2).await;
@@ -414,7 +416,7 @@ async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_no
 async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed() {
     for servers in [servers(1), servers(3)] {
         let redsync = connect(&servers).await;
-        let semaphore = |slots| redsync.semaphore("render", slots).expiry(SECOND);
+        let semaphore = |slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.25);
         semaphore(1).hold_at_least(SECOND * 60).acquire().await.unwrap().release().await.unwrap();
         // The mark and the slot would have expired by now.
         sleep(SECOND * 2).await;
@@ -430,7 +432,7 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
 async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
     let server = RedisServer::start();
     let (ann, bob) = (connect_to(&server).await, connect_to(&server).await);
-    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND);
+    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND).timeout_factor(0.25);
     // Nothing renews these leases or their mark.
     let held = semaphore(&ann).expiry(SECOND * 60).acquire_many(2).await.unwrap().into_guards().into_leases();
     let mark = "{render}:redsync:slots";
@@ -535,7 +537,8 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
     for _ in 0..5 {
         // With the restart guard, a node that has lost its leases does not vote.
         let builder = Redsync::builder().urls(servers.iter().map(RedisServer::url));
-        let semaphore = builder.build().unwrap().semaphore("render", 2).expiry(SECOND * 2);
+        let semaphore =
+            builder.build().unwrap().semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
         let (room, is_over) = (Arc::clone(&room), Arc::clone(&is_over));
         callers.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {

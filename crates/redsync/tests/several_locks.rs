@@ -211,7 +211,7 @@ async fn a_lock_that_is_lost_during_the_wait_is_acquired_again() {
     let taken = ann.mutex("b").lock().await.unwrap();
     let reports = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&reports);
-    let locks = bob.lock_all(["a", "b"]).expiry(Duration::from_secs(1));
+    let locks = bob.lock_all(["a", "b"]).expiry(Duration::from_secs(1)).timeout_factor(0.25);
     let waiting = tokio::spawn(all(locks.on_lost(move |_| _ = counted.fetch_add(1, Ordering::SeqCst))));
     wait_until("the caller waits", DEADLINE, || server.waiting("b") == 1);
 
@@ -234,7 +234,7 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     let redsync = connect_to(&server).await;
     let reports = Arc::new(Mutex::new(Vec::new()));
     let told = Arc::clone(&reports);
-    let locks = redsync.lock_all(["a", "b", "c"]).expiry(Duration::from_secs(1));
+    let locks = redsync.lock_all(["a", "b", "c"]).expiry(Duration::from_secs(1)).timeout_factor(0.25);
     let guards =
         locks.on_lost(move |lost| told.lock().unwrap().push(lost.name().to_string())).lock().await.unwrap();
 

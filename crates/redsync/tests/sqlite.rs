@@ -395,7 +395,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
         runtime.block_on(async {
             let redsync = over(path);
             loop {
-                let mutex = redsync.mutex("shared").expiry(Duration::from_millis(300));
+                let mutex = redsync.mutex("shared").expiry(Duration::from_millis(300)).timeout_factor(0.5);
                 if let Ok(Some(guard)) = mutex.timeout_factor(0.9).try_lock().await {
                     let _ = guard.unlock().await;
                 }

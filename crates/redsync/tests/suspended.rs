@@ -119,7 +119,7 @@ fn parsed(line: &str) -> Option<Line> {
 /// The holder's part, in the child process.
 async fn hold(url: &str, name: &str) {
     let redsync = over([url.to_owned()]);
-    let guard = Arc::new(redsync.mutex(name).expiry(SECOND).lock().await.unwrap());
+    let guard = Arc::new(redsync.mutex(name).expiry(SECOND).timeout_factor(0.25).lock().await.unwrap());
     let checking = thread::spawn({
         let guard = Arc::clone(&guard);
         move || {

@@ -136,6 +136,8 @@ fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
 
 /// Turns an error reply into a fault that says what to do.
 pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
+    // Before Redis 7.0, the error of a command in a script is a part of the script's error.
+    let code = if code == "ERR" && detail.contains(": WRONGTYPE ") { "WRONGTYPE" } else { code };
     // Some errors quote the whole command, and with it the token or the password.
     let detail = detail.split_once(", with args").map_or(detail, |(said, _)| said);
     // Only the beginning is shown, so the rest need not be searched for secrets.
