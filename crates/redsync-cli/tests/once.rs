@@ -164,3 +164,9 @@ fn once_needs_a_period_in_whole_seconds() {
     assert!(outcome.stderr.contains("invalid period: 1.5s is not in whole seconds"), "{outcome}");
     assert_eq!(machine.redsync(["once", "report", "true"]).code, Some(64));
 }
+
+#[test]
+fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
+    let outcome = Machine::new().redsync(["once", "--evry", "24h", "job", "true"]);
+    assert!(outcome.stderr.contains("'--every'") && outcome.stderr.contains("once --help"), "{outcome}");
+}

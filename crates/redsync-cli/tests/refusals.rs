@@ -42,8 +42,8 @@ fn a_wrong_password_exits_with_77_at_once() {
         refused(&machine, 77),
         format!(
             "redsync: no quorum to take lock \"job\": the only node failed: redis://{}: wrong user or password \
-             (WRONGPASS invalid username-password pair or user is disabled.); the nodes are from REDSYNC_NODES; \
-             run `redsync doctor`\n",
+             (WRONGPASS invalid username-password pair or user is disabled.); run `redsync doctor` with the same \
+             REDSYNC_NODES\n",
             server.address()
         )
     );

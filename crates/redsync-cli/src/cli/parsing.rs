@@ -28,7 +28,7 @@ pub(crate) fn parse(
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 screens::for_words(&words).try_get_matches_from(&words).err().unwrap_or(error)
             }
-            _ => unknown_option(error),
+            _ => unknown_option(error, &words),
         })?,
     };
     let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
@@ -69,10 +69,13 @@ enum RunCommand {
 
 /// clap suggests no correction for a mistyped option if a command may follow. Parses the option alone to get
 /// the suggestion.
-fn unknown_option(error: clap::Error) -> clap::Error {
+fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
-            let alone = Cli::try_parse_from(["redsync", "run", word]).err();
+            let cli = Cli::command();
+            let command =
+                words.iter().find_map(|word| cli.find_subcommand(word)).map_or("run", |it| it.get_name());
+            let alone = Cli::try_parse_from(["redsync", command, word]).err();
             alone.filter(|alone| alone.get(ContextKind::SuggestedArg).is_some()).unwrap_or(error)
         }
         _ => error,

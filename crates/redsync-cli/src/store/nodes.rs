@@ -219,6 +219,8 @@ impl Fleet {
         }
         failure.advising(&match (&self.source, &self.store) {
             (Some(Source::CommandLine), _) => format!("{RUN_DOCTOR} with the same --node"),
+            // A shell lacks the variables of a crontab, and `doctor` would check the local store.
+            (Some(Source::Environment), _) => format!("{RUN_DOCTOR} with the same {NODES}"),
             (Some(source), _) => format!("; the nodes are from {source}{RUN_DOCTOR}"),
             (None, Some(LocalStore { scope: Scope::Machine, .. })) => format!("{RUN_DOCTOR} with --machine"),
             (None, _) => RUN_DOCTOR.to_owned(),

@@ -42,6 +42,7 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
+            "d" => 86_400_000_000_000,
             "" => {
                 return Err(format!(
                     "{number} has no unit; write {number}s for seconds, or {number}ms, {number}m, {number}h"
@@ -115,6 +116,7 @@ mod tests {
         assert_eq!(millis("8s"), Ok(8_000));
         assert_eq!(millis("1.5s"), Ok(1_500));
         assert_eq!(millis("10m"), Ok(600_000));
+        assert_eq!(millis("1d"), Ok(86_400_000));
         assert_eq!(millis("1h"), Ok(3_600_000));
         assert_eq!(millis("1m30s"), Ok(90_000));
         assert_eq!(millis("1h2m3s4ms"), Ok(3_723_004));
