@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             match report.run(make_report()).await {
                 Ok(Some(Ok(()))) => {}
                 Ok(Some(Err(error))) => {
-                    eprintln!("the report failed, and the next caller repeats it: {error}")
+                    eprintln!("the report failed, and the next caller repeats it: {error}");
                 }
                 Ok(None) => println!("skips the report"),
                 Err(error) => eprintln!("{error}"),
