@@ -76,7 +76,9 @@ async fn each_caller_gets_the_answer_that_it_would_get_alone() {
             (_, answer) => assert!(matches!(answer, Ok(Acquired::Granted(None))), "{number}: {answer:?}"),
         }
     }
-    assert!(server.command_count("evalsha") < 20, "they travelled alone");
+    // Before Redis 7.0, each acquisition is a script.
+    let is_old = server.command(&["INFO", "server"]).text().contains("redis_version:6.");
+    assert!(is_old || server.command_count("evalsha") < 20, "they travelled alone");
 
     let extend = |number| {
         let node = Arc::clone(&node);
