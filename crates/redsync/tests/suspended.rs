@@ -127,7 +127,8 @@ async fn hold(url: &str, name: &str) {
             while is_valid {
                 let now = SystemClock.now().as_nanos();
                 is_valid = guard.is_valid();
-                report("check", now, is_valid);
+                // The stop may come in between. So a valid guard gets the time before, and a lost one the time after.
+                report("check", if is_valid { now } else { SystemClock.now().as_nanos() }, is_valid);
                 // The pause between two checks.
                 thread::sleep(Duration::from_millis(1));
             }
@@ -138,7 +139,7 @@ async fn hold(url: &str, name: &str) {
         std::future::poll_fn(move |context| {
             let now = SystemClock.now().as_nanos();
             if Pin::new(&mut signal).poll(context).is_ready() {
-                report("lost", now, false);
+                report("lost", SystemClock.now().as_nanos(), false);
                 return Poll::Ready(());
             }
             while ticks.poll_tick(context).is_ready() {
