@@ -1,7 +1,9 @@
-//! A lock must not become more expensive unnoticed. The number of allocations shows it, because no other work on the machine
-//! changes that number.
+//! A lock must not become more expensive unnoticed. The number of allocations shows it.
 //!
-//! `REDSYNC_RENEW=1 cargo test -p redsync-lock --test allocations` writes the present numbers to `allocations.txt`.
+//! That number depends on the order in which replies come: a slow moment costs further requests, and a lucky one saves some. So
+//! `allocations.txt` has the median of many runs, and the test fails only if even the cheapest run costs more.
+//!
+//! `REDSYNC_RENEW=1 scripts/test --test allocations`, on an idle machine, writes the present medians.
 
 use std::fs;
 use std::path::Path;
@@ -11,10 +13,14 @@ use redsync_testkit::RedisServer;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 
-/// Returns how many allocations this thread makes in `repeat`: the least of so many `times`, because a slow moment costs further requests.
-fn allocations(runtime: &Runtime, times: u64, repeat: impl AsyncFn()) -> u64 {
-    let once = |_| allocation_counter::measure(|| runtime.block_on(repeat())).count_total;
-    (0..times).map(once).min().unwrap()
+const RUNS: usize = 1_000;
+
+/// Returns how many allocations this thread makes in each run of `repeat`, the least first.
+fn allocations(runtime: &Runtime, repeat: impl AsyncFn()) -> [u64; RUNS] {
+    let mut runs =
+        [(); RUNS].map(|()| allocation_counter::measure(|| runtime.block_on(repeat())).count_total);
+    runs.sort_unstable();
+    runs
 }
 
 /// True if a client waits for the lock "contended". Counts no allocations.
@@ -29,11 +35,11 @@ fn a_lock_makes_no_more_allocations_than_before() {
     let server = RedisServer::start();
     // All tasks of the client run on this thread.
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let [first, second] =
-        [(); 2].map(|()| runtime.block_on(Redsync::connect([server.url()])).unwrap().mutex("contended"));
-    let mutex = runtime.block_on(Redsync::connect([server.url()])).unwrap().mutex("name");
-    let pair = allocations(&runtime, 1_000, async || mutex.lock().await.unwrap().unlock().await.unwrap());
-    let hand_over = allocations(&runtime, 1_000, async || {
+    let [first, second, mutex] = ["contended", "contended", "name"].map(|name| {
+        runtime.block_on(Redsync::connect([server.url()])).unwrap().mutex(name).timeout_factor(0.5)
+    });
+    let pair = allocations(&runtime, async || mutex.lock().await.unwrap().unlock().await.unwrap());
+    let hand_over = allocations(&runtime, async || {
         let held = first.lock().await.unwrap();
         let waiting = async {
             while !is_queued(&server) {
@@ -46,19 +52,19 @@ fn a_lock_makes_no_more_allocations_than_before() {
     });
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/allocations.txt");
-    let now = format!("lock and unlock: {pair}\nlock, hand over and unlock: {hand_over}\n");
+    let measured = [("lock and unlock", pair), ("lock, hand over and unlock", hand_over)];
     if std::env::var_os("REDSYNC_RENEW").is_some() {
-        fs::write(&path, &now).unwrap();
+        fs::write(&path, measured.map(|(what, runs)| format!("{what}: {}\n", runs[RUNS / 2])).concat())
+            .unwrap();
     }
-    let before = fs::read_to_string(&path).expect("REDSYNC_RENEW=1 writes the numbers");
-    let numbers = |text: &str| -> Vec<u64> {
-        text.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse().ok()).collect()
-    };
-    for (now, before) in numbers(&now).into_iter().zip(numbers(&before)) {
-        // Some allocations depend on how replies arrive.
+    let recorded = fs::read_to_string(&path).expect("REDSYNC_RENEW=1 writes the numbers");
+    for (what, [least, ..]) in measured {
+        let line = recorded.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(": "));
+        let before: u64 =
+            line.and_then(|number| number.parse().ok()).expect("REDSYNC_RENEW=1 writes the numbers");
         assert!(
-            now <= before + before / 20 + 1,
-            "{now} allocations, and {before} before; {path:?} can be renewed"
+            least <= before + 1,
+            "{what}: {least} allocations or more, and {before} before; {path:?} can be renewed"
         );
     }
 }
