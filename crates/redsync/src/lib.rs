@@ -105,6 +105,7 @@ pub mod redis;
 mod redsync;
 mod settings;
 mod several;
+mod sync;
 mod tokens;
 mod wait;
 

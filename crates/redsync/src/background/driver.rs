@@ -5,7 +5,7 @@
 //! `docs/decisions.md#background-work` says why redsync has no runtime of its own.
 
 use std::future::{Future, pending};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{self, Handle};
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::outside::outside;
 use crate::clock::Clock;
 use crate::protocol::Instant;
+use crate::sync::Mutex;
 
 /// Work with deadlines. One task at a time does it.
 pub(super) trait Work: Send + 'static {
@@ -87,12 +88,12 @@ impl Driver {
 
     /// True if a task does the work and is not stalled.
     pub(super) fn is_running(&self, now: Instant) -> bool {
-        self.tasks().is_running(now, self.patience)
+        self.tasks.lock().is_running(now, self.patience)
     }
 
     /// As [`is_running`](Self::is_running), for new work of a caller in the runtime `id`.
     pub(super) fn is_running_for(&self, id: Option<runtime::Id>, now: Instant) -> bool {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         if let Some(idle) = tasks.present.as_mut().filter(|present| present.is_idle) {
             match id == Some(idle.runtime.id()) {
                 true => idle.is_idle = false,
@@ -105,20 +106,20 @@ impl Driver {
 
     /// True if a task does the work, even if it is stalled, or will begin to.
     pub(super) fn has_task(&self) -> bool {
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         tasks.present.is_some() || !tasks.spawned.is_empty()
     }
 
     /// Call this when work comes after there was none, and before [`is_running_for`](Self::is_running_for).
     pub(super) fn had_no_work(&self) {
-        if let Some(present) = &mut self.tasks().present {
+        if let Some(present) = &mut self.tasks.lock().present {
             present.is_idle = true;
         }
     }
 
     /// Has the task look at the work by `at`. Call this after setting a deadline.
     pub(super) fn look_by(&self, at: Instant) {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         tasks.set_meanwhile = Some(tasks.set_meanwhile.map_or(at, |earliest| earliest.min(at)));
         let Some(present) = tasks.present.as_mut().filter(|present| at < present.looks_at) else { return };
         present.looks_at = at;
@@ -134,7 +135,7 @@ impl Driver {
     pub(super) fn start(&self, work: impl Work, runtime: &Handle) -> bool {
         let (id, now) = (runtime.id(), work.clock().now());
         let number = {
-            let mut tasks = self.tasks();
+            let mut tasks = self.tasks.lock();
             if tasks.is_spawned_in(id) {
                 return true;
             }
@@ -146,7 +147,7 @@ impl Driver {
         let (task, handle) = (Task { work, number }, runtime.clone());
         // A runtime that has ended drops the task at once, and the task takes itself off the list.
         self.dispatch(runtime, move || drop(handle.spawn(task.run())));
-        let tasks = self.tasks();
+        let tasks = self.tasks.lock();
         tasks.is_spawned_in(id) || tasks.is_running(now, self.patience)
     }
 
@@ -159,7 +160,7 @@ impl Driver {
 
     /// Makes `task`, which runs for the first time, the present one, if that is still necessary.
     fn begin<W: Work>(&self, task: &Task<W>, now: Instant) -> Beginning {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         tasks.spawned.retain(|(number, _)| *number != task.number);
         if tasks.is_running(now, self.patience) {
             return Beginning::Unnecessary;
@@ -185,7 +186,7 @@ impl Driver {
 
     /// Call this before looking at the work. Returns false if another task has taken over.
     fn begin_look(&self, number: u64, now: Instant) -> bool {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         let Some(present) = tasks.present.as_mut().filter(|present| present.number == number) else {
             return false;
         };
@@ -196,7 +197,7 @@ impl Driver {
 
     /// Returns when task `number`, which looked at `now` and found the deadline `next`, looks again. `None` ends the task.
     fn end_look(&self, number: u64, now: Instant, next: Option<Instant>) -> Option<Instant> {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         // The look may have missed deadlines that were set meanwhile.
         let next = next.into_iter().chain(tasks.set_meanwhile).min();
         let present = tasks.present.as_mut().filter(|present| present.number == number)?;
@@ -211,15 +212,11 @@ impl Driver {
 
     /// Removes task `number`. Returns it if it still had work.
     fn end(&self, number: u64) -> Option<Present> {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         tasks.spawned.retain(|(other, _)| *other != number);
         let ended = tasks.present.take_if(|present| present.number == number);
         tasks.is_abandoned |= ended.is_some();
         ended
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, Tasks> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -315,10 +312,10 @@ mod tests {
         }
 
         fn run_due(&mut self, now: Instant) -> Option<Instant> {
-            let mut deadlines = self.deadlines.lock().unwrap();
+            let mut deadlines = self.deadlines.lock();
             while deadlines.first().is_some_and(|first| *first <= now) {
                 deadlines.pop_first();
-                self.done_in.lock().unwrap().push(Handle::current().id());
+                self.done_in.lock().push(Handle::current().id());
             }
             deadlines.first().copied()
         }
@@ -336,13 +333,13 @@ mod tests {
         /// Sets a deadline, and starts a task in `runtime` if that is necessary.
         fn set(self: &Arc<Self>, after: Duration, runtime: &Runtime) -> bool {
             let now = self.clock.now();
-            self.deadlines.lock().unwrap().insert(now + after);
+            self.deadlines.lock().insert(now + after);
             self.driver.look_by(now + after);
             self.driver.is_running(now) || self.driver.start(Arc::clone(self), runtime.handle())
         }
 
         fn done_in(&self) -> Vec<runtime::Id> {
-            self.done_in.lock().unwrap().clone()
+            self.done_in.lock().clone()
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -12,6 +12,7 @@ use super::driver::{Driver, Work};
 use super::tasks::{Running, TaskCount};
 use crate::clock::Clock;
 use crate::protocol::Instant;
+use crate::sync::{Mutex, MutexGuard};
 
 /// A guard, as its keeper sees it. Guards know their keeper, so this trait keeps the two files out of a circle.
 pub(crate) trait Kept: Send + Sync + Sized + 'static {
@@ -101,7 +102,7 @@ impl<K: Kept> Keeper<K> {
     }
 
     fn place(&self, guard: &Arc<K>, is_kept: impl FnOnce(Option<Deadline>) -> bool) {
-        let mut deadlines = self.0.deadlines();
+        let mut deadlines = self.0.deadlines.lock();
         let is_only_one = deadlines.guards.is_empty();
         let mut place = guard.deadline();
         if !is_kept(*place) {
@@ -124,19 +125,19 @@ impl<K: Kept> Keeper<K> {
 
     /// Keeps `guard` no longer. Returns whether it was kept.
     pub(crate) fn leave(&self, guard: &K) -> bool {
-        let mut deadlines = self.0.deadlines();
+        let mut deadlines = self.0.deadlines.lock();
         let deadline = guard.deadline().take();
         deadline.and_then(|deadline| deadlines.guards.remove(&deadline)).is_some()
     }
 
     /// True if one of the guards has this property. Looks at all of them.
     pub(crate) fn any(&self, property: impl Fn(&K) -> bool) -> bool {
-        self.0.deadlines().guards.values().any(|guard| property(guard))
+        self.0.deadlines.lock().guards.values().any(|guard| property(guard))
     }
 
     /// Makes sure that a task serves the deadlines. Spawns one in `runtime` if there is none, or if it has stalled.
     pub(crate) fn attend(&self, runtime: impl FnOnce() -> Option<Handle>, now: Instant) {
-        if self.0.deadlines().guards.is_empty() {
+        if self.0.deadlines.lock().guards.is_empty() {
             return;
         }
         let runtime = runtime();
@@ -153,7 +154,7 @@ impl<K: Kept> Keeper<K> {
     }
 
     pub(crate) fn guards(&self) -> usize {
-        self.0.deadlines().guards.len()
+        self.0.deadlines.lock().guards.len()
     }
 
     pub(crate) fn is_shut(&self) -> bool {
@@ -163,12 +164,6 @@ impl<K: Kept> Keeper<K> {
     /// Completes when no renewal is under way.
     pub(crate) async fn drain(&self) {
         self.0.renewals.none_running().await;
-    }
-}
-
-impl<K> Shared<K> {
-    fn deadlines(&self) -> MutexGuard<'_, Deadlines<K>> {
-        self.deadlines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -184,7 +179,7 @@ impl<K: Kept> Work for Arc<Shared<K>> {
     fn run_due(&mut self, now: Instant) -> Option<Instant> {
         let (mut renewals, mut lost) = (Vec::new(), Vec::new());
         let next = {
-            let mut deadlines = self.deadlines();
+            let mut deadlines = self.deadlines.lock();
             let soon = Deadline { at: now + TOGETHER, number: u64::MAX };
             // Collected first, because a guard that is put back may be due again at the same time.
             let due: Vec<Deadline> = deadlines.guards.range(..=soon).map(|(deadline, _)| *deadline).collect();
@@ -219,7 +214,7 @@ impl<K: Kept> Work for Arc<Shared<K>> {
     }
 
     fn abandon(&mut self, former: Option<Handle>) {
-        let left: Vec<Arc<K>> = self.deadlines().guards.values().cloned().collect();
+        let left: Vec<Arc<K>> = self.deadlines.lock().guards.values().cloned().collect();
         if left.is_empty() {
             return;
         }
@@ -247,6 +242,6 @@ impl<K: Kept> Drop for Untold<K> {
 
 impl<K> fmt::Debug for Keeper<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Keeper({} guards)", self.0.deadlines().guards.len())
+        write!(f, "Keeper({} guards)", self.0.deadlines.lock().guards.len())
     }
 }

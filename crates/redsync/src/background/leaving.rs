@@ -5,11 +5,12 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::protocol::LockName;
+use crate::sync::Mutex;
 
 /// For each lock, a channel that closes when its last release has left.
 #[derive(Debug, Default)]
@@ -22,7 +23,7 @@ impl Leaving {
         name: LockName,
         release: R,
     ) -> impl Future<Output = ()> + use<R> {
-        let open = Some(self.names().entry(name.clone()).or_default().subscribe());
+        let open = Some(self.0.lock().entry(name.clone()).or_default().subscribe());
         let mut unsent = Some(Unsent { leaving: Arc::clone(self), name, open });
         async move {
             let mut release = pin!(release);
@@ -36,17 +37,13 @@ impl Leaving {
 
     /// Returns a future that completes when the releases of `name` have left. `None` if they have.
     pub(crate) fn sent(&self, name: &LockName) -> Option<impl Future<Output = ()> + use<>> {
-        let channel = self.names().get(name)?.clone();
+        let channel = self.0.lock().get(name)?.clone();
         Some(async move { channel.closed().await })
     }
 
     /// Gives up on the releases of `name`, because their runtime stands still.
     pub(crate) fn forget(&self, name: &LockName) {
-        self.names().remove(name);
-    }
-
-    fn names(&self) -> MutexGuard<'_, HashMap<LockName, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().remove(name);
     }
 }
 
@@ -59,7 +56,7 @@ struct Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         drop(self.open.take());
-        let mut names = self.leaving.names();
+        let mut names = self.leaving.0.lock();
         if names.get(&self.name).is_some_and(watch::Sender::is_closed) {
             names.remove(&self.name);
         }

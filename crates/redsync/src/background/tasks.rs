@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, Sleep};
+use crate::sync::Mutex;
 
 /// Spawns and counts the background tasks of one [`Redsync`](crate::Redsync).
 ///
@@ -151,7 +152,7 @@ struct Batches {
 impl Batches {
     /// Adds a task. Returns true if it is the first of its batch, which the caller then has to run.
     fn add(&self, runtime: runtime::Id, task: BatchedTask) -> bool {
-        let mut batches = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batches = self.tasks.lock();
         match batches.iter_mut().find(|(other, _)| *other == runtime) {
             Some((_, batch)) => batch.push(task),
             None => {
@@ -163,7 +164,7 @@ impl Batches {
     }
 
     fn take(&self, runtime: runtime::Id) -> Vec<BatchedTask> {
-        let mut batches = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batches = self.tasks.lock();
         let at = batches.iter().position(|(other, _)| *other == runtime);
         at.map(|at| batches.swap_remove(at).1).unwrap_or_default()
     }

@@ -1,11 +1,12 @@
 //! Who came first: tickets, drawn by clocks that can be believed.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::clock::Clock;
 use crate::protocol::{Instant, RequestTimeout, Ticket};
+use crate::sync::{Mutex, MutexGuard};
 
 /// Draws tickets, and knows the nodes' clocks and how far away they are.
 #[derive(Debug)]
@@ -131,7 +132,7 @@ impl Tickets {
     }
 
     fn node(&self, index: usize) -> MutexGuard<'_, NodeClock> {
-        self.nodes[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes[index].lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::queue::{Queue, Waiter};
@@ -11,6 +11,7 @@ use crate::clock::until;
 use crate::leases::{Core, LeaseSet};
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::{Instant, LockName, Ticket, Token};
+use crate::sync::Mutex;
 
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
 pub(crate) struct Waiters {
@@ -58,7 +59,7 @@ impl Waiters {
         // Keeps the listeners alive until the client wants no more grants for this token, also without a `Redsync`.
         let waiters = Arc::clone(self);
         leases.expect_grants(Box::new(move |leases, is_handed_on| waiters.forget(leases, is_handed_on)));
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         self.has_queues.store(true, Ordering::Relaxed);
         let queue = queues.entry(name.clone()).or_insert_with(|| Arc::new(self.open(name)));
         // The map stays locked, because `close` removes an empty queue from it.
@@ -77,7 +78,7 @@ impl Waiters {
 
     /// Removes a queue without waiters.
     fn close(&self, name: &LockName) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         if queues.get(name).is_some_and(|queue| queue.is_deserted()) {
             queues.remove(name);
             self.has_queues.store(!queues.is_empty(), Ordering::Relaxed);
@@ -88,7 +89,7 @@ impl Waiters {
     fn forget(&self, leases: &LeaseSet, is_handed_on: bool) {
         let (name, token) = (&leases.config.claim.name, &leases.config.claim.token);
         if is_handed_on {
-            let mut handed_on = self.handed_on.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut handed_on = self.handed_on.lock();
             if handed_on.len() == REMEMBERED {
                 handed_on.pop_front();
             }
@@ -103,21 +104,17 @@ impl Waiters {
     }
 
     fn is_handed_on(&self, token: &Token) -> bool {
-        self.handed_on.lock().unwrap_or_else(PoisonError::into_inner).contains(token)
+        self.handed_on.lock().contains(token)
     }
 
     /// Wakes all waiters, so that they look at their state again.
     pub(crate) fn wake_all(&self) {
-        let queues: Vec<Arc<Queue>> = self.queues().values().cloned().collect();
+        let queues: Vec<Arc<Queue>> = self.queues.lock().values().cloned().collect();
         queues.iter().for_each(|queue| queue.wake_all());
     }
 
     fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
-        self.queues().get(name).cloned()
-    }
-
-    fn queues(&self) -> MutexGuard<'_, HashMap<LockName, Arc<Queue>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock().get(name).cloned()
     }
 }
 
@@ -161,7 +158,7 @@ impl Listener for GrantListener {
     fn interrupted(&self) {
         let Some(waiters) = self.waiters.upgrade() else { return };
         let core = &waiters.core;
-        let queues: Vec<Arc<Queue>> = waiters.queues().values().cloned().collect();
+        let queues: Vec<Arc<Queue>> = waiters.queues.lock().values().cloned().collect();
         if queues.is_empty() {
             return;
         }
@@ -173,7 +170,7 @@ impl Listener for GrantListener {
 
 impl fmt::Debug for Waiters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Waiters({} queues)", self.queues().len())
+        write!(f, "Waiters({} queues)", self.queues.lock().len())
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{Clock, Sleep, Sleeper, Sleepers};
 use crate::protocol::Instant;
+use crate::sync::Mutex;
 
 /// A clock that stands still until a test [advances](DrivenClock::advance) it, so an hour takes microseconds. Clones share
 /// one time.
@@ -31,7 +32,7 @@ impl DrivenClock {
     /// Moves time on by `duration`, and wakes the sleepers whose deadline has come.
     pub fn advance(&self, duration: Duration) {
         let woken = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.now = state.now + duration;
             let now = state.now;
             state.sleepers.remove_due(now)
@@ -42,17 +43,13 @@ impl DrivenClock {
 
     /// The next deadline of all sleepers, if there are any.
     pub fn next_wake(&self) -> Option<Instant> {
-        self.lock().sleepers.next_deadline()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Driven> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().sleepers.next_deadline()
     }
 }
 
 impl Clock for DrivenClock {
     fn now(&self) -> Instant {
-        self.lock().now
+        self.state.lock().now
     }
 
     fn wall_micros(&self) -> u64 {
@@ -75,7 +72,7 @@ impl Future for DrivenSleep {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Self { clock, deadline, sleeper } = self.get_mut();
-        let mut state = clock.lock();
+        let mut state = clock.state.lock();
         if state.now >= *deadline {
             return Poll::Ready(());
         }
@@ -89,7 +86,7 @@ impl Future for DrivenSleep {
 impl Drop for DrivenSleep {
     fn drop(&mut self) {
         if let Some(sleeper) = self.sleeper {
-            let waker = self.clock.lock().sleepers.remove(sleeper);
+            let waker = self.clock.state.lock().sleepers.remove(sleeper);
             drop(waker);
         }
     }

@@ -92,7 +92,7 @@ mod alarm {
     use std::os::fd::OwnedFd;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::pin::Pin;
-    use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+    use std::sync::OnceLock;
     use std::task::{Context, Poll};
     use std::{io, thread};
 
@@ -103,6 +103,7 @@ mod alarm {
 
     use super::{Clock, Instant, Sleep, SystemClock};
     use crate::clock::{Sleeper, Sleepers};
+    use crate::sync::Mutex;
 
     pub(super) struct Alarm {
         pub(super) timer: OwnedFd,
@@ -140,7 +141,7 @@ mod alarm {
                 // A signal can interrupt this. No sleeper is due then, and the check below does no harm.
                 let _ = rustix::io::read(&self.timer, &mut expirations);
                 let woken = {
-                    let mut state = self.state();
+                    let mut state = self.state.lock();
                     let woken = state.sleepers.remove_due(SystemClock.now());
                     let next = state.sleepers.next_deadline();
                     state.set_for = Instant::from_nanos(u64::MAX);
@@ -170,10 +171,6 @@ mod alarm {
             // Fails only for an invalid time.
             let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once);
         }
-
-        fn state(&self) -> MutexGuard<'_, State> {
-            self.state.lock().unwrap_or_else(PoisonError::into_inner)
-        }
     }
 
     /// The thread only reads the timer and calls wakers, which put tasks into queues.
@@ -193,7 +190,7 @@ mod alarm {
             if SystemClock.now() >= deadline {
                 return Poll::Ready(());
             }
-            let mut state = alarm.state();
+            let mut state = alarm.state.lock();
             let former = state.sleepers.set(&mut self.sleeper, deadline, context.waker());
             if deadline < state.set_for {
                 alarm.set(&mut state, deadline);
@@ -207,7 +204,7 @@ mod alarm {
     impl Drop for Sleeping {
         fn drop(&mut self) {
             if let Some(sleeper) = self.sleeper {
-                let waker = self.alarm.state().sleepers.remove(sleeper);
+                let waker = self.alarm.state.lock().sleepers.remove(sleeper);
                 drop(waker);
             }
         }

@@ -19,7 +19,7 @@ mod renewal;
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub(crate) use self::release::Closing;
@@ -36,6 +36,7 @@ use crate::protocol::leases::Leases;
 pub(crate) use crate::protocol::leases::{NextMove, Push, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Quorum, Verdict, Withheld};
 use crate::settings::{AttemptConfig, Defaults};
+use crate::sync::Mutex;
 
 /// What all locks of one [`Redsync`](crate::Redsync) share.
 #[derive(Debug)]
@@ -148,19 +149,19 @@ impl LeaseSet {
     /// SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The undo must be armed already.
     pub(crate) fn acquire(&self) -> RequestNumber {
         let sent = self.core.clock.now();
-        self.state().acquire(self.config.term(), sent)
+        self.state.lock().acquire(self.config.term(), sent)
     }
 
     /// Records that another process acquired the token, and that any node may have the lease. See
     /// [`pending_expiry`](Self::pending_expiry), which that process called.
     pub(crate) fn presume(&self, pending_expiry: Option<Expiry>) {
         let (pending, now) = (pending_expiry.map(Expiry::as_duration), self.core.clock.now());
-        self.state().presume(pending, self.config.term(), now);
+        self.state.lock().presume(pending, self.config.term(), now);
     }
 
     pub(crate) fn step(&self, course: &mut Course, verdict: Verdict) -> Step {
         let now = self.core.clock.now();
-        course.step(&mut self.state(), verdict, now)
+        course.step(&mut self.state.lock(), verdict, now)
     }
 
     /// The error for leases that ended before the caller got them.
@@ -179,13 +180,13 @@ impl LeaseSet {
     /// Returns whether the client holds the lock, by its own clock alone.
     pub(crate) fn standing(&self) -> Standing {
         let now = self.core.clock.now();
-        self.state().standing(now)
+        self.state.lock().standing(now)
     }
 
     /// Returns how long the client holds the lock unless it extends its leases; zero if it does not hold the lock.
     pub(crate) fn remaining(&self) -> Duration {
         let now = self.core.clock.now();
-        let mut leases = self.state();
+        let mut leases = self.state.lock();
         match leases.standing(now) {
             Standing::Held => leases.valid_until().map_or(Duration::ZERO, |end| end.saturating_since(now)),
             Standing::Lost | Standing::Released => Duration::ZERO,
@@ -194,25 +195,25 @@ impl LeaseSet {
 
     /// The instant until which a majority of the leases is valid.
     pub(crate) fn valid_until(&self) -> Option<Instant> {
-        self.state().valid_until()
+        self.state.lock().valid_until()
     }
 
     /// True if the client has released the token. No node should have it any more.
     pub(crate) fn is_released(&self) -> bool {
-        self.state().is_released()
+        self.state.lock().is_released()
     }
 
     /// Lets another process go on with the token.
     pub(crate) fn hand_on(self: &Arc<Self>) {
         let now = self.core.clock.now();
-        self.state().hand_on(now);
+        self.state.lock().hand_on(now);
         self.expect_no_grants();
         self.end_keeping();
     }
 
     /// The shortest lease that an unanswered request may still set. The process that goes on with the token must reckon with it.
     pub(crate) fn pending_expiry(&self) -> Option<Expiry> {
-        let shortest = self.state().shortest_pending()?;
+        let shortest = self.state.lock().shortest_pending()?;
         Expiry::new(shortest.max(Duration::from_millis(1))).ok()
     }
 
@@ -240,7 +241,7 @@ impl LeaseSet {
         uptime: Uptime,
     ) -> Result<(), NodeError> {
         let now = self.core.clock.now();
-        let granted = self.state().granted(index, number, fence, uptime, now);
+        let granted = self.state.lock().granted(index, number, fence, uptime, now);
         granted.map_err(|Withheld { wait }| {
             let node = &self.core.nodes[index];
             events::withheld(&self.config.claim.name, node, wait);
@@ -251,7 +252,7 @@ impl LeaseSet {
     /// Records that node `index` refused request `number`, because another token has the lease.
     pub(crate) fn refused(&self, index: usize, number: RequestNumber) {
         let now = self.core.clock.now();
-        self.state().refused(index, number, now);
+        self.state.lock().refused(index, number, now);
     }
 
     /// Records that request `number` to node `index` failed.
@@ -264,24 +265,24 @@ impl LeaseSet {
 
     /// Records that node `index` certainly does not apply request `number`.
     pub(crate) fn not_applied(&self, index: usize, number: RequestNumber) {
-        self.state().not_applied(index, number);
+        self.state.lock().not_applied(index, number);
     }
 
     /// Records that the client will see no answer of node `index` to request `number`.
     pub(crate) fn lost_answer(&self, index: usize, number: RequestNumber) {
-        self.state().lost(index, number);
+        self.state.lock().lost(index, number);
     }
 
     /// True if node `index` has granted the lease.
     pub(crate) fn is_granted_on(&self, index: usize) -> bool {
-        self.state().is_granted_on(index)
+        self.state.lock().is_granted_on(index)
     }
 
     /// Records that the client does not want any pushed grant for this token.
     pub(super) fn expect_no_grants(&self) {
-        let stop = self.listening.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let stop = self.listening.lock().take();
         if let Some(stop) = stop {
-            let is_handed_on = self.state().is_handed_on();
+            let is_handed_on = self.state.lock().is_handed_on();
             stop(self, is_handed_on);
         }
     }
@@ -292,11 +293,6 @@ impl LeaseSet {
 
     fn node_name(&self, index: usize) -> String {
         self.core.nodes[index].to_string()
-    }
-
-    fn state(&self) -> MutexGuard<'_, Leases> {
-        // No code panics while it holds this lock; and each change is complete in itself.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

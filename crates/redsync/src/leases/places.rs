@@ -1,6 +1,5 @@
 //! A token's places in the nodes' queues, and the grants that nodes push to them.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,18 +10,18 @@ use crate::protocol::{Fence, Instant, Ticket};
 impl LeaseSet {
     /// Records that nodes may push grants for this token. `stop` is called when that is over.
     pub(crate) fn expect_grants(&self, stop: StopListening) {
-        *self.listening.lock().unwrap_or_else(PoisonError::into_inner) = Some(stop);
+        *self.listening.lock() = Some(stop);
     }
 
     /// The nodes that have not granted the lease.
     pub(crate) fn missing(&self) -> Vec<usize> {
-        self.state().missing()
+        self.state.lock().missing()
     }
 
     /// Registers a request to `nodes` to queue the token, or to renew its place.
     pub(crate) fn enter(&self, nodes: &[usize]) -> (RequestNumber, Instant) {
         let sent = self.core.clock.now();
-        (self.state().enter(nodes, self.config.term(), sent), sent)
+        (self.state.lock().enter(nodes, self.config.term(), sent), sent)
     }
 
     /// The place at `ticket` that request `number` asks for.
@@ -44,14 +43,14 @@ impl LeaseSet {
     /// Records that node `index` queued the token in answer to request `number`.
     pub(crate) fn queued(&self, index: usize, number: RequestNumber) {
         let now = self.core.clock.now();
-        self.state().queued(index, number, now);
+        self.state.lock().queued(index, number, now);
     }
 
     /// Records that node `index`, which is up for `uptime`, pushed a grant.
     pub(crate) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.core.clock.now();
         let uptime = (!self.is_to_be_confirmed(index, grant, now)).then_some(uptime);
-        self.state().pushed(index, grant.round.into(), grant.fence, uptime, now)
+        self.state.lock().pushed(index, grant.round.into(), grant.fence, uptime, now)
     }
 
     /// True if the client must ask node `index` before it believes `grant`: other programs may publish on its channel.
@@ -73,24 +72,24 @@ impl LeaseSet {
     /// Returns what the waiting client does next.
     pub(crate) fn next_move(&self) -> NextMove {
         let now = self.core.clock.now();
-        self.state().next_move(now)
+        self.state.lock().next_move(now)
     }
 
     /// True if the client has leases to yield: too few to hold the lock.
     pub(crate) fn has_minority(&self) -> bool {
         let now = self.core.clock.now();
-        !self.state().minority(now).is_empty()
+        !self.state.lock().minority(now).is_empty()
     }
 
     /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the client must send it to.
     pub(crate) fn yield_minority(&self) -> Option<(RequestNumber, Vec<usize>)> {
         let now = self.core.clock.now();
-        self.state().yield_minority(self.config.term(), now)
+        self.state.lock().yield_minority(self.config.term(), now)
     }
 
     /// Records that the client will see no answer to any yield. True if there was one.
     pub(crate) fn yields_lost(&self) -> bool {
-        let mut leases = self.state();
+        let mut leases = self.state.lock();
         leases.yields_lost();
         leases.needs_new_token()
     }

@@ -1,7 +1,7 @@
 //! Renewal and loss of one guard.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -12,13 +12,14 @@ use crate::error::{Error, Lost, NodeError, Operation};
 use crate::events;
 use crate::lock::caller::Caller;
 use crate::protocol::{Expiry, Instant, LockName};
+use crate::sync::MutexGuard;
 
 impl LeaseSet {
     /// Renews the guard from now on. Call this when it was acquired.
     pub(crate) fn begin_keeping(self: &Arc<Self>) {
         let now = self.core.clock.now();
         {
-            let mut plan = self.plan();
+            let mut plan = self.plan.lock();
             plan.since = now;
             plan.caller = Caller::current();
             self.plan_renewal(&mut plan, now);
@@ -31,25 +32,25 @@ impl LeaseSet {
     pub(crate) fn keep_together(guards: &[Arc<Self>], caller: Caller) {
         let haste = rand::random();
         for leases in guards {
-            leases.plan().haste = Some(haste);
+            leases.plan.lock().haste = Some(haste);
             leases.begin_keeping();
             leases.belongs_to(caller);
         }
-        let first = guards.iter().filter_map(|leases| leases.plan().renew_at).min();
+        let first = guards.iter().filter_map(|leases| leases.plan.lock().renew_at).min();
         for leases in guards {
-            leases.plan().renew_at = first;
+            leases.plan.lock().renew_at = first;
             leases.core.keeper.look_again(leases);
         }
     }
 
     /// Records that `caller` has the guard, and not the task that acquired it.
     pub(crate) fn belongs_to(&self, caller: Caller) {
-        self.plan().caller = caller;
+        self.plan.lock().caller = caller;
     }
 
     /// True if `caller` acquired this guard of the lock `name` and it is still valid.
     pub(crate) fn is_of(&self, caller: Caller, name: &LockName) -> bool {
-        self.config.claim.name == *name && self.plan().caller == caller && self.is_valid()
+        self.config.claim.name == *name && self.plan.lock().caller == caller && self.is_valid()
     }
 
     /// Renews the guard no longer. Call this when it was released or handed on.
@@ -76,7 +77,7 @@ impl LeaseSet {
     /// not renewed, it starts with its full time: that is done in the background. A failure shows in the guard's end.
     pub(crate) async fn top_up(self: &Arc<Self>) {
         let expiry = self.config.timing.expiry;
-        let has_unconfirmed = self.state().has_unconfirmed();
+        let has_unconfirmed = self.state.lock().has_unconfirmed();
         // If nodes must confirm pushed grants, they are doing so already.
         if has_unconfirmed && !(0..self.core.quorum.nodes()).any(|index| self.confirms_grants_of(index)) {
             let _ = self.extend(expiry).await;
@@ -92,12 +93,12 @@ impl LeaseSet {
 
     /// When the caller got the guard.
     pub(super) fn held_since(&self) -> Instant {
-        self.plan().since
+        self.plan.lock().since
     }
 
     /// From when on the guard is at risk: less than half of the expiry is left. `None` while the guard is renewed as planned.
     pub(crate) fn at_risk_from(&self) -> Option<Instant> {
-        let plan = self.plan();
+        let plan = self.plan.lock();
         let is_as_planned = !plan.is_failing && (plan.renew_at.is_some() || plan.renewing.is_some());
         let half = plan.expiry.as_duration() / 2;
         drop(plan);
@@ -115,7 +116,7 @@ impl LeaseSet {
     pub(super) fn replan(self: &Arc<Self>, expiry: Expiry) {
         let now = self.core.clock.now();
         {
-            let mut plan = self.plan();
+            let mut plan = self.plan.lock();
             plan.expiry = expiry;
             if plan.renewing.is_none() {
                 self.plan_renewal(&mut plan, now);
@@ -149,23 +150,19 @@ impl LeaseSet {
             return;
         }
         let failure = result.as_ref().err().cloned().map(Arc::new);
-        let former = std::mem::replace(&mut self.plan().failure, failure);
+        let former = std::mem::replace(&mut self.plan.lock().failure, failure);
         drop(former);
     }
 
     /// The expiry that renewals ask for.
     pub(crate) fn expiry(&self) -> Expiry {
-        self.plan().expiry
+        self.plan.lock().expiry
     }
 
     /// The loss, with the error of the last extension.
     pub(crate) fn lost(&self) -> Lost {
-        let cause = self.plan().failure.clone();
+        let cause = self.plan.lock().failure.clone();
         Lost::new(self.name(), self.standing() == Standing::Released, cause)
-    }
-
-    fn plan(&self) -> MutexGuard<'_, Plan> {
-        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Plans a renewal for when a third of the remaining time has passed, less up to a tenth at random. So guards that were
@@ -199,11 +196,11 @@ impl LeaseSet {
 
 impl Kept for LeaseSet {
     fn deadline(&self) -> MutexGuard<'_, Option<Deadline>> {
-        self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deadline.lock()
     }
 
     fn next_deadline(&self) -> Instant {
-        let plan = self.plan();
+        let plan = self.plan.lock();
         let end = self.valid_until().unwrap_or_default();
         let next = plan.renewing.map(|(_, until)| until).or(plan.renew_at);
         next.map_or(end, |next| next.min(end))
@@ -215,7 +212,7 @@ impl Kept for LeaseSet {
         let Some(left) = left.filter(|left| !left.is_zero()) else { return Due::Loss };
         // Otherwise the keeper would renew a guard of a few milliseconds without a pause.
         let early = early.min(left / 16);
-        let mut plan = self.plan();
+        let mut plan = self.plan.lock();
         let is_due = match plan.renewing {
             // A renewal that stalled with its runtime does not prevent others.
             Some((_, until)) => until <= now,
@@ -235,7 +232,7 @@ impl Kept for LeaseSet {
     }
 
     fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
-        let number = self.plan().renewals;
+        let number = self.plan.lock().renewals;
         Renewal { leases: self, number, result: None }.run()
     }
 
@@ -275,7 +272,7 @@ impl Renewal {
         if !leases.is_valid() {
             return;
         }
-        let expiry = leases.capped_expiry(&leases.plan(), leases.core.clock.now());
+        let expiry = leases.capped_expiry(&leases.plan.lock(), leases.core.clock.now());
         // The expiry was checked before, but a cap may leave too little of it.
         if let Some(expiry) = expiry
             && let Ok(config) = leases.config.retimed(expiry)
@@ -292,7 +289,7 @@ impl Drop for Renewal {
         let (standing, left) = (leases.standing(), leases.remaining());
         let result = self.result.take();
         let (was_failing, is_failing) = {
-            let mut plan = leases.plan();
+            let mut plan = leases.plan.lock();
             if plan.renewing.is_none_or(|(number, _)| number != self.number) {
                 // It stalled, and another renewal has begun since.
                 return;

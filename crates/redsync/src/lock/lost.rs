@@ -5,13 +5,14 @@ mod signal;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
 
 pub(crate) use self::at_risk::at_risk;
 pub use self::signal::LostSignal;
 use crate::error::Lost;
+use crate::sync::Mutex;
 
 /// The tasks that wait for one guard's loss.
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ struct Wakers {
 impl Signals {
     /// Wakes all tasks. Those that still wait listen again.
     pub(crate) fn wake(&self) {
-        let wakers = std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner).wakers);
+        let wakers = std::mem::take(&mut self.0.lock().wakers);
         for (_, waker) in wakers {
             // A waker that panics must not keep the other tasks asleep.
             let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
@@ -34,7 +35,7 @@ impl Signals {
     }
 
     fn listen(&self, place: Option<u64>, waker: &Waker) -> u64 {
-        let mut listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.0.lock();
         let place = place.unwrap_or_else(|| {
             listeners.last_place += 1;
             listeners.last_place
@@ -54,7 +55,7 @@ impl Signals {
     }
 
     fn forget(&self, place: u64) {
-        let mut listeners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.0.lock();
         let at = listeners.wakers.iter().position(|(other, _)| *other == place);
         let waker = at.map(|at| listeners.wakers.swap_remove(at));
         drop(listeners);

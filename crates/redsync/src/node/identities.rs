@@ -6,7 +6,7 @@
 use std::fmt;
 use std::future::ready;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use crate::events;
 use crate::node::{
@@ -14,6 +14,7 @@ use crate::node::{
     Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
+use crate::sync::Mutex;
 
 /// The known identities and the voting state of each node.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl Identities {
 
     /// Suspends the votes of all nodes whose identity is unknown. Call this before asking them.
     pub(crate) fn suspend_unknown(&self) {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         for (index, state) in self.states.iter().enumerate() {
             if !known.iter().any(|(_, other)| *other == index) {
                 state.store(ASKED, Ordering::Relaxed);
@@ -52,7 +53,7 @@ impl Identities {
 
     /// Stores the identity of node `index`. Returns the index of another node with the same identity.
     pub(crate) fn set_identity(&self, index: usize, identity: String) -> Option<usize> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let other = known.iter().find(|(present, other)| *present == identity && *other != index);
         if let Some((_, other)) = other {
             if self.states[index].swap(DUPLICATE, Ordering::Relaxed) != DUPLICATE {

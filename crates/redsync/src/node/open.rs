@@ -1,11 +1,12 @@
 //! Opens the node that a URL names.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use super::connection_string::AS_URL;
 use super::{InvalidUrl, MemoryNode, Node, url};
 use crate::clock::Clock;
+use crate::sync::Mutex;
 
 /// Returns the node that `url` names. Does not connect.
 ///
@@ -42,7 +43,7 @@ fn memory(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl
     if name.is_empty() {
         return Ok(Arc::new(MemoryNode::named(None, Arc::clone(clock))));
     }
-    let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut named = NAMED.lock();
     let node = named
         .entry(name.to_owned())
         .or_insert_with(|| MemoryNode::named(Some(name), Arc::new(crate::clock::SystemClock)));

@@ -55,7 +55,7 @@ impl Work for Renewing {
     }
 
     fn run_due(&mut self, now: Instant) -> Option<Instant> {
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         if state.order.is_empty() && self.sent.is_empty() && state.empty_since + LINGER <= now {
             return None;
         }
@@ -78,13 +78,13 @@ impl Work for Renewing {
     async fn answered(&mut self) {
         let (request, returned) = poll_fn(|context| self.poll_answer(context)).await;
         if matches!(request.what, RequestKind::Enter) {
-            self.queue.lock().views[request.index].is_asking = false;
+            self.queue.state.lock().views[request.index].is_asking = false;
         }
         self.queue.answered(&self.core, &request, returned);
     }
 
     fn take_over(&mut self, now: Instant) {
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         // The answers to the requests of the other task may never be heard.
         for index in 0..state.views.len() {
             state.views[index].is_asking = false;
@@ -106,7 +106,7 @@ impl Work for Renewing {
 impl Drop for Renewing {
     fn drop(&mut self) {
         // Another task may have taken over while this one sent requests. It must not wait for their answers.
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         for request in self.sent.iter().filter(|request| matches!(request.what, RequestKind::Enter)) {
             state.views[request.index].is_asking = false;
         }

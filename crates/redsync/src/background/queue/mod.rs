@@ -18,7 +18,7 @@ mod state;
 mod waiter;
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use crate::events;
 use crate::leases::{Core, NextMove, Push};
 use crate::node::{Entered, Grant, Placed, TimeLeft, Uptime};
 use crate::protocol::{Instant, Ticket, Token};
+use crate::sync::Mutex;
 
 /// The callers of this process that wait for one lock.
 pub(super) struct Queue {
@@ -48,13 +49,13 @@ impl Queue {
 
     /// True if the queue knows no token any more.
     pub(super) fn is_deserted(&self) -> bool {
-        self.lock().waiters.is_empty()
+        self.state.lock().waiters.is_empty()
     }
 
     /// True if a caller waits, or if a node queued one within the last [`LINGER`]. The next caller then asks for a place, not for a
     /// lease.
     pub(super) fn is_contended(&self, now: Instant) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.order.is_empty() || now < state.queued_at + LINGER
     }
 
@@ -63,20 +64,20 @@ impl Queue {
     }
 
     pub(super) fn forget(&self, token: &Token) {
-        let gone = self.lock().waiters.remove(token);
+        let gone = self.state.lock().waiters.remove(token);
         // Drops the entry after unlocking the state, because this may be the last reference to the leases.
         drop(gone);
     }
 
     pub(super) fn wake_all(&self) {
         let waiting: Vec<Arc<Waiting>> =
-            self.lock().waiters.values().map(|entry| Arc::clone(&entry.waiting)).collect();
+            self.state.lock().waiters.values().map(|entry| Arc::clone(&entry.waiting)).collect();
         waiting.iter().for_each(|waiting| waiting.changed.notify_one());
     }
 
     /// Handles a grant that node `index` pushed. False if no caller here wants it.
     pub(super) fn granted(&self, core: &Core, index: usize, grant: &Grant) -> bool {
-        let waiting = self.lock().waiters.get(&grant.token).map(|entry| Arc::clone(&entry.waiting));
+        let waiting = self.state.lock().waiters.get(&grant.token).map(|entry| Arc::clone(&entry.waiting));
         let Some(waiting) = waiting else { return false };
         // If the uptime is not available at once, the grant stays unconfirmed, and the driver asks the node.
         let uptime = match waiting.leases.config.settings.restart_guard {
@@ -119,7 +120,7 @@ impl Queue {
 
     /// Plans something for `at`, and wakes the driver if it would look later.
     fn plan(&self, at: Instant, plan: impl FnOnce(&mut State, Instant)) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         plan(&mut state, at);
         drop(state);
         self.driver.look_by(at);
@@ -133,14 +134,14 @@ impl Queue {
         if is_held || leases.next_move() != NextMove::Wait {
             if is_held {
                 // The queue stops renewing here. The guard renews the leases once the caller takes the lock.
-                self.lock().dequeue(token, core.clock.now());
+                self.state.lock().dequeue(token, core.clock.now());
             }
             waiting.changed.notify_one();
             return;
         }
         let has_minority = leases.has_minority();
         let (now, window) = (core.clock.now(), core.tickets.claim_window());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let number = state.next_number();
         let Some(entry) = state.waiters.get_mut(token).filter(|entry| entry.is_in_queue) else { return };
         match (has_minority, entry.claim) {
@@ -197,7 +198,7 @@ impl Queue {
             }
             Err(error) => {
                 asked.iter().for_each(|asked| asked.waiting.leases.failed(index, asked.number, &error));
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if request.is_yielding() {
                     for asked in asked {
                         // The next claim window is longer, because the node may be away.
@@ -239,7 +240,7 @@ impl Queue {
     fn note(&self, core: &Core, request: &Request, entered: &Entered, doubts: Vec<Option<NodeError>>) {
         let (index, asked) = (request.index, &request.asked);
         let now = core.clock.now();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // A node whose grants never count is treated like one that does not answer.
         if !doubts.iter().flatten().any(|doubt| matches!(doubt, NodeError::Withheld { wait: None, .. })) {
             state.views[index].recovered();
@@ -307,11 +308,6 @@ impl Queue {
         let next = state.next_look(now);
         drop(state);
         self.driver.look_by(next);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Uses the state even after a panic. The driver skips tokens without an entry.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

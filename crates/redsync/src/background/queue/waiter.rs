@@ -30,7 +30,7 @@ impl Waiter {
         drawn: Instant,
     ) -> Self {
         let (token, now) = (leases.config.claim.token.clone(), leases.core.clock.now());
-        let waiting = queue.lock().admit(leases, ticket, drawn, now);
+        let waiting = queue.state.lock().admit(leases, ticket, drawn, now);
         queue.driver.look_by(now + leases.refresh());
         Self { queue: Arc::clone(queue), waiting, token, goes_on_listening: false }
     }
@@ -44,7 +44,7 @@ impl Waiter {
     pub(crate) fn heard(&self, error: &Error, began: Instant) {
         let core = &self.waiting.leases.core;
         let now = core.clock.now();
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         for error in error.nodes() {
             let Some(index) = core.nodes.iter().position(|node| node.to_string() == error.node()) else {
                 continue;
@@ -78,7 +78,7 @@ impl Waiter {
         }
         let (outage, quorum) = (leases.config.settings.outage, leases.core.quorum);
         let (remedy, lost_at) = {
-            let state = self.queue.lock();
+            let state = self.queue.state.lock();
             let failing = state.views.iter().filter_map(|view| view.failing.as_ref());
             let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
             let remedy = Remedy::of_too_many(remedies, quorum.nodes());
@@ -103,7 +103,7 @@ impl Waiter {
         let mut count = Count::new(Operation::Lock, core.quorum);
         let mut nodes = Vec::new();
         let after = now.saturating_since(began);
-        let state = self.queue.lock();
+        let state = self.queue.state.lock();
         for (index, view) in state.views.iter().enumerate() {
             let node = || core.nodes[index].to_string();
             let failure = view.failing.as_ref().map(|(error, _)| error).or(view.doubt.as_ref());
@@ -138,7 +138,7 @@ impl Waiter {
 
     /// The caller's ticket. It changes if the client finds that its clock is wrong.
     pub(crate) fn ticket(&self) -> Option<Ticket> {
-        self.queue.lock().waiters.get(&self.token).map(|entry| entry.ticket)
+        self.queue.state.lock().waiters.get(&self.token).map(|entry| entry.ticket)
     }
 
     /// Records that the caller has the lock.
@@ -153,7 +153,7 @@ impl Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         let now = self.waiting.leases.core.clock.now();
-        let mut state = self.queue.lock();
+        let mut state = self.queue.state.lock();
         state.dequeue(&self.token, now);
         let gone = (!self.goes_on_listening).then(|| state.waiters.remove(&self.token));
         drop(state);

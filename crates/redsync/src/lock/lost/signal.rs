@@ -3,13 +3,14 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::Lost;
 use crate::clock::Sleep;
 use crate::leases::{LeaseSet, Standing};
 use crate::protocol::Instant;
+use crate::sync::Mutex;
 
 /// Completes when its guard is no longer exclusive. [`Guard::lost`](crate::Guard::lost) returns it.
 ///
@@ -63,7 +64,7 @@ impl Future for LostSignal {
         // If the keeper's runtime has ended or stalled, the guard is renewed in the present runtime from here on.
         let clock = &signal.leases.core.clock;
         signal.leases.core.attend(clock.now());
-        let sleeping = signal.sleeping.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let mut sleeping = signal.sleeping.lock();
         while signal.leases.standing() == Standing::Held {
             let look = signal.leases.next_look(clock.now());
             // If the deadline is now later, the old timer is kept, and the deadline checked when it ends.

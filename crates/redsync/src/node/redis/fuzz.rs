@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::ready;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use super::wire::{Broken, ErrorReply, Value, Wire, replies_in};
 use super::*;
 use crate::node::Grant;
 use crate::protocol::{Expiry, Fence, Proposal, Round, Ticket};
+use crate::sync::Mutex;
 
 /// A server that sends these replies, and then nothing more.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ struct Scripted(Mutex<VecDeque<Result<Reply, NodeFault>>>);
 
 impl Client for Scripted {
     fn execute(&self, _: Command) -> Answer<'_, Reply> {
-        let said = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let said = self.0.lock().pop_front();
         Box::pin(ready(said.unwrap_or_else(|| Err(NodeFault::disconnected("it says no more")))))
     }
 
@@ -213,7 +213,7 @@ struct LastGrant(Mutex<Option<Grant>>);
 
 impl Listener for LastGrant {
     fn granted(&self, grant: Grant) {
-        *self.0.lock().unwrap() = Some(grant);
+        *self.0.lock() = Some(grant);
     }
 
     fn freed(&self, name: LockName) {
@@ -232,7 +232,7 @@ fn pushes() {
     fuzz("pushes", include_str!("../../fuzz/pushes.txt"), |input| {
         let grant_in = |payload: &[u8]| {
             pushes.message(&channel, payload);
-            last.0.lock().unwrap().take()
+            last.0.lock().take()
         };
         if let Some(grant) = grant_in(input) {
             let Grant { name, token, round, fence, .. } = &grant;

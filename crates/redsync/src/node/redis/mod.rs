@@ -25,7 +25,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use self::client::{Client, Command, Reply};
@@ -42,6 +42,7 @@ use super::{
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
+use crate::sync::Mutex;
 
 /// A node on a Redis or Valkey server, version 6.0 or later.
 ///

@@ -5,8 +5,7 @@
 //! of lock names, such as `orders:` for `orders:42`, because key patterns usually end there. If the server
 //! denies something later, the same script finds the missing permissions.
 
-use std::collections::HashSet;
-use std::sync::{LazyLock, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 
 use super::client::{Command, Reply};
 use super::connect::account::Account;
@@ -21,7 +20,7 @@ use crate::protocol::words::clean;
 impl RedisNode {
     /// True if [`permit`](Self::permit) has to run before the grant.
     pub(crate) fn needs_permit(&self, name: &LockName) -> bool {
-        self.account().names_a_user() && !self.permitted().contains(prefix(name))
+        self.account().names_a_user() && !self.permitted.lock().contains(prefix(name))
     }
 
     /// Fails if the user lacks a permission that the lock needs.
@@ -30,7 +29,7 @@ impl RedisNode {
     pub(crate) async fn permit(&self, name: &LockName) -> Result<(), NodeFault> {
         match self.missing(name).await {
             Ok(missing) if missing.is_empty() => {
-                let mut permitted = self.permitted();
+                let mut permitted = self.permitted.lock();
                 // One program rarely uses this many prefixes.
                 if permitted.len() >= MOST {
                     permitted.clear();
@@ -50,7 +49,7 @@ impl RedisNode {
         if !is_denied(&fault) {
             return fault;
         }
-        self.permitted().clear();
+        self.permitted.lock().clear();
         match self.missing(name).await {
             Ok(missing) if !missing.is_empty() => {
                 let denied = self.lacks(name, &missing);
@@ -97,10 +96,6 @@ impl RedisNode {
             "user {user} lacks permissions to take and release this lock (NOPERM); add: ACL SETUSER {user} {rules}"
         );
         NodeFault::refused("NOPERM", message).with_remedy(Remedy::Access)
-    }
-
-    fn permitted(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.permitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn account(&self) -> &Account {

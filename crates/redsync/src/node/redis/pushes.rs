@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::OnceCell;
 
 use super::keys;
 use crate::node::{ClientId, Grant, Listener, NodeFault};
 use crate::protocol::{Fence, LockName, Round, Token};
+use crate::sync::Mutex;
 
 /// The listeners, by client.
 #[derive(Debug, Default)]
@@ -16,7 +17,7 @@ pub(crate) struct Pushes(Mutex<HashMap<ClientId, Weak<dyn Listener>>>);
 
 impl Pushes {
     pub(crate) fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        let mut listeners = self.listeners();
+        let mut listeners = self.0.lock();
         listeners.retain(|_, listener| listener.strong_count() > 0);
         listeners.insert(client.clone(), listener);
     }
@@ -24,7 +25,7 @@ impl Pushes {
     /// Passes a message on to the channel's listener.
     pub(crate) fn message(&self, channel: &str, payload: &[u8]) {
         let Some(client) = keys::client_of(channel) else { return };
-        let Some(listener) = self.listeners().get(client).and_then(Weak::upgrade) else { return };
+        let Some(listener) = self.0.lock().get(client).and_then(Weak::upgrade) else { return };
         match std::str::from_utf8(payload).ok().and_then(parse) {
             Some(Notice::Granted(grant)) => listener.granted(grant),
             Some(Notice::Freed(name)) => listener.freed(name),
@@ -34,12 +35,8 @@ impl Pushes {
 
     /// Notifies all listeners that messages may have been lost.
     pub(crate) fn interrupted(&self) {
-        let listeners: Vec<_> = self.listeners().values().filter_map(Weak::upgrade).collect();
+        let listeners: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
         listeners.iter().for_each(|listener| listener.interrupted());
-    }
-
-    fn listeners(&self) -> MutexGuard<'_, HashMap<ClientId, Weak<dyn Listener>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -75,7 +72,7 @@ impl Channels {
         subscribing: impl FnOnce() -> F,
     ) -> Result<bool, NodeFault> {
         let subscribed = {
-            let mut channels = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut channels = self.0.lock();
             match channels.get(channel) {
                 Some(subscribed) => Arc::clone(subscribed),
                 None => Arc::clone(channels.entry(channel.into()).or_default()),

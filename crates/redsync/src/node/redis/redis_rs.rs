@@ -1,9 +1,9 @@
 //! Connections of the redis crate, for programs that have one already.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::ConnectionLike;
 use redis::{PushInfo, PushKind, RedisError, Value};
@@ -12,6 +12,7 @@ use super::client::{Client, Command, Messages, Reply};
 use super::connect::account::Account;
 use super::faults::refused;
 use crate::node::{Answer, NodeFault};
+use crate::sync::Mutex;
 
 /// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a `MultiplexedConnection` or a `ConnectionManager`.
 ///
@@ -75,11 +76,11 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     /// Subscribes to all channels again if the connection has broken since.
     async fn subscribe_again(&self) {
         let Some(pushes) = &self.pushes else { return };
-        let breaks = pushes.subscribed().breaks;
+        let breaks = pushes.0.lock().breaks;
         if self.mended.load(Relaxed) >= breaks {
             return;
         }
-        let channels = pushes.subscribed().channels.clone();
+        let channels = pushes.0.lock().channels.clone();
         let Ok(takes_pushes) = self.takes_pushes().await else { return };
         for (channel, _) in channels.iter().filter(|_| takes_pushes) {
             let sent = Self::send(self.connection.clone(), &Command::new("SUBSCRIBE").arg(channel)).await;
@@ -117,12 +118,13 @@ impl RedisRsPushes {
     fn take(&self, push: &PushInfo) {
         match (&push.kind, push.data.as_slice()) {
             (PushKind::Disconnection, _) => {
-                self.subscribed().breaks += 1;
+                self.0.lock().breaks += 1;
                 self.interrupted();
             }
             (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
                 let found = self
-                    .subscribed()
+                    .0
+                    .lock()
                     .channels
                     .iter()
                     .find_map(|(name, messages)| (name.as_bytes() == channel).then(|| messages.clone()));
@@ -134,12 +136,8 @@ impl RedisRsPushes {
 
     /// Has the waiters ask the server again.
     fn interrupted(&self) {
-        let channels = self.subscribed().channels.clone();
+        let channels = self.0.lock().channels.clone();
         channels.iter().for_each(|(_, messages)| messages.interrupted());
-    }
-
-    fn subscribed(&self) -> MutexGuard<'_, Subscribed> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -158,11 +156,11 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
                 return Ok(false);
             }
             let subscribe = Command::new("SUBSCRIBE").arg(channel);
-            pushes.subscribed().channels.push((channel.to_owned(), messages));
+            pushes.0.lock().channels.push((channel.to_owned(), messages));
             match Self::send(self.connection.clone(), &subscribe).await {
                 Ok(_) => Ok(true),
                 Err(fault) => {
-                    pushes.subscribed().channels.retain(|(name, _)| name != channel);
+                    pushes.0.lock().channels.retain(|(name, _)| name != channel);
                     // The user may lack the permission.
                     if fault.code().is_some() { Ok(false) } else { Err(fault) }
                 }
@@ -214,6 +212,6 @@ impl<C> fmt::Debug for RedisRs<C> {
 
 impl fmt::Debug for RedisRsPushes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RedisRsPushes({} channels)", self.subscribed().channels.len())
+        write!(f, "RedisRsPushes({} channels)", self.0.lock().channels.len())
     }
 }

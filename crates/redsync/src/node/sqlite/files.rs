@@ -13,7 +13,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Display, Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use percent_encoding::percent_decode;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
@@ -21,6 +20,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use super::faults::{no_directory, unusable};
 use super::site::Access;
 use crate::node::NodeFault;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Held while a database file is created and opened.
 ///
@@ -28,7 +28,7 @@ use crate::node::NodeFault;
 /// close a descriptor of a database that SQLite has already opened in this process.
 pub(super) fn opening() -> MutexGuard<'static, ()> {
     static OPENING: Mutex<()> = Mutex::new(());
-    OPENING.lock().unwrap_or_else(PoisonError::into_inner)
+    OPENING.lock()
 }
 
 /// Creates the database file if there is none, checks all three files, and returns the database's path without symbolic

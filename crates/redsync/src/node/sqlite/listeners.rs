@@ -1,9 +1,10 @@
 //! The listeners of this process, by client.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use crate::node::{ClientId, Listener};
+use crate::sync::Mutex;
 
 /// The listeners, by the client's name. The node does not keep them alive.
 #[derive(Debug, Default)]
@@ -11,34 +12,30 @@ pub(super) struct Listeners(Mutex<HashMap<ClientId, Weak<dyn Listener>>>);
 
 impl Listeners {
     pub(super) fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        self.lock().insert(client.clone(), listener);
+        self.0.lock().insert(client.clone(), listener);
     }
 
     pub(super) fn of(&self, client: &ClientId) -> Option<Arc<dyn Listener>> {
-        self.lock().get(client).and_then(Weak::upgrade)
+        self.0.lock().get(client).and_then(Weak::upgrade)
     }
 
     pub(super) fn all(&self) -> Vec<Arc<dyn Listener>> {
-        self.lock().values().filter_map(Weak::upgrade).collect()
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 
     /// True if the client's listener was registered here and is gone. Nothing is known of clients of other
     /// nodes.
     pub(super) fn is_gone(&self, client: &str) -> bool {
-        self.lock().get(client).is_some_and(is_gone)
+        self.0.lock().get(client).is_some_and(is_gone)
     }
 
     pub(super) fn gone(&self) -> Vec<ClientId> {
-        let listeners = self.lock();
+        let listeners = self.0.lock();
         listeners.iter().filter(|(_, listener)| is_gone(listener)).map(|(client, _)| client.clone()).collect()
     }
 
     pub(super) fn forget(&self, client: &ClientId) {
-        self.lock().remove(client);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<ClientId, Weak<dyn Listener>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().remove(client);
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -24,6 +24,7 @@ use crate::node::redis::servers::marker::Marker;
 use crate::node::redis::servers::rounds::Rounds;
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Uptime};
+use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
 /// How long a caller waits for a new connection to a server that was down: enough to reach a near one.
@@ -118,7 +119,7 @@ impl Link {
 
     /// Returns the open connection, if there is one.
     pub(crate) fn live(&self) -> Option<Arc<Connection>> {
-        match &*self.shared.state() {
+        match &*self.shared.state.lock() {
             State::Up(live) => Some(Arc::clone(live)),
             State::Idle | State::Connecting { .. } | State::Down { .. } => None,
         }
@@ -129,7 +130,7 @@ impl Link {
         let mut has_tried = false;
         loop {
             let (mut connecting, failed) = {
-                let mut state = self.shared.state();
+                let mut state = self.shared.state.lock();
                 match &*state {
                     State::Up(live) => return Ok(Arc::clone(live)),
                     State::Down { fault, retry_at, .. } if Instant::now() < *retry_at => {
@@ -177,7 +178,7 @@ impl Shared {
     async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
         let connected = self.dialler.dial_until_answered().await;
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             // If this task stood still for long, another attempt has taken its place.
             let ours = finished.subscribe();
             if !matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours)) {
@@ -262,7 +263,7 @@ impl Shared {
             0 => Duration::ZERO,
             more => DEMOTED_LEAST.saturating_mul(1 << (more - 1).min(10)).min(DEMOTED_MOST),
         };
-        if age < pause || !matches!(&*self.state(), State::Up(present) if Arc::ptr_eq(present, live)) {
+        if age < pause || !matches!(&*self.state.lock(), State::Up(present) if Arc::ptr_eq(present, live)) {
             return;
         }
         self.demotions.store(demotions.saturating_add(1), Ordering::Relaxed);
@@ -272,7 +273,7 @@ impl Shared {
     /// Gives a connection up, for the reason `why` if it is known. The next caller makes a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if !matches!(&*state, State::Up(live) if Arc::ptr_eq(live, gone)) {
                 return;
             }
@@ -291,16 +292,12 @@ impl Shared {
 
     /// Counts a replaced connection. If there were too many, returns when the next caller may connect.
     fn count_replacement(&self) -> Option<Instant> {
-        let mut replaced = self.replaced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replaced = self.replaced.lock();
         let now = Instant::now();
         let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + REPLACED_EVERY;
         *replaced = Some(full_at);
         let wait = full_at.saturating_duration_since(now).checked_sub(REPLACED_EVERY * REPLACED_AT_ONCE)?;
         Some(now + wait)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

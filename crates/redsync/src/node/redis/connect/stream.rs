@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::wire::Transport;
+use crate::sync::Mutex;
 
 /// Resolves the name and connects. `first` keeps the first bytes from the server, before TLS decrypts them.
 pub(crate) async fn connect(endpoint: &Endpoint, first: &FirstBytes) -> io::Result<Box<dyn Transport>> {
@@ -140,17 +141,13 @@ impl FirstBytes {
     }
 
     pub(crate) fn read(&self) -> Vec<u8> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     /// Replaces them by the first bytes of another connection.
     #[cfg(feature = "tls")]
     pub(crate) fn replace(&self, bytes: Vec<u8>) {
-        *self.lock() = bytes;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = bytes;
     }
 }
 
@@ -170,7 +167,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Recorded<S> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         if let Some(first) = &self.first {
-            let mut kept = first.lock();
+            let mut kept = first.0.lock();
             let room = FirstBytes::KEPT.saturating_sub(kept.len());
             let new = buffer.filled().get(before..).unwrap_or_default();
             kept.extend(new.iter().take(room));

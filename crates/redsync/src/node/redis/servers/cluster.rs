@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -27,6 +27,7 @@ use crate::node::redis::servers::slots::{
 use crate::node::redis::wire::Value;
 use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
+use crate::sync::Mutex;
 
 pub(crate) struct Cluster {
     members: Members,
@@ -145,13 +146,13 @@ impl Cluster {
             if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
                 return answer;
             }
-            if !self.topology().links.contains_key(address) {
+            if !self.topology.lock().links.contains_key(address) {
                 let (host, port) = address;
                 let message =
                     format!("{host}:{port} does not answer, and another server has taken its place");
                 return Err(NodeFault::disconnected(message));
             }
-            let before = self.topology().silent.insert(address.clone(), Instant::now());
+            let before = self.topology.lock().silent.insert(address.clone(), Instant::now());
             if before.is_none_or(|at| at.elapsed() >= SOUGHT_FOR) {
                 tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
             }
@@ -161,8 +162,8 @@ impl Cluster {
     /// Asks the other members for the slots until the `silent` one keeps none, because a replica has taken over. Ends if no request has
     /// waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
-        while self.topology().silent.get(&silent).is_some_and(|at| at.elapsed() < SOUGHT_FOR) {
-            let mut others = self.topology().known.clone();
+        while self.topology.lock().silent.get(&silent).is_some_and(|at| at.elapsed() < SOUGHT_FOR) {
+            let mut others = self.topology.lock().known.clone();
             others.retain(|address| *address != silent);
             if others.is_empty() {
                 return;
@@ -196,7 +197,7 @@ impl Cluster {
 
     /// As [`link`](Self::link), without asking the cluster.
     pub(crate) fn known_link(&self, slot: Option<u16>) -> Option<(HostAndPort, Arc<Link>)> {
-        let topology = self.topology();
+        let topology = self.topology.lock();
         let owner = match slot {
             Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
             None => topology.owners.iter().flatten().next()?,
@@ -219,19 +220,19 @@ impl Cluster {
         self.link(None).await?;
         let named =
             |((host, port), link): (&HostAndPort, &Arc<Link>)| (format!("{host}:{port}"), Arc::clone(link));
-        Ok(self.topology().links.iter().map(named).collect())
+        Ok(self.topology.lock().links.iter().map(named).collect())
     }
 
     /// Returns a text that identifies the cluster.
     pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
         self.ask().await?;
-        Ok(format!("redis cluster {}", self.topology().identity))
+        Ok(format!("redis cluster {}", self.topology.lock().identity))
     }
 
     /// Records that `owner` keeps `slot` now.
     fn moved(&self, slot: u16, owner: &HostAndPort) {
         self.link_to(owner);
-        if let Some(present) = self.topology().owners.get_mut(usize::from(slot)) {
+        if let Some(present) = self.topology.lock().owners.get_mut(usize::from(slot)) {
             *present = Some(owner.clone());
         }
     }
@@ -242,7 +243,7 @@ impl Cluster {
         match named {
             Redirected::To(address) => vec![self.link_to(address)],
             Redirected::Unnamed(port) => {
-                let topology = self.topology();
+                let topology = self.topology.lock();
                 let links = topology.links.iter().filter(|((_, own), _)| own == port);
                 links.map(|(_, link)| Arc::clone(link)).collect()
             }
@@ -250,7 +251,7 @@ impl Cluster {
     }
 
     fn link_to(&self, address: &HostAndPort) -> Arc<Link> {
-        let mut topology = self.topology();
+        let mut topology = self.topology.lock();
         let link = topology.links.entry(address.clone());
         Arc::clone(link.or_insert_with(|| Arc::new(self.open(address))))
     }
@@ -272,7 +273,7 @@ impl Cluster {
     /// Asks for the slots anew, because the server at `suspect` does not do its part. A server that fails often is asked about only a
     /// few times a second.
     async fn ask_again(&self, suspect: &HostAndPort) {
-        let is_recent = self.topology().asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
+        let is_recent = self.topology.lock().asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
         if !is_recent && self.ask().await.is_ok() {
             tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
         }
@@ -290,10 +291,10 @@ impl Cluster {
 
     /// Asks all known members which primary keeps which slots, and takes the first answer.
     async fn ask(&self) -> Result<(), NodeFault> {
-        let before = self.topology().asked_at;
+        let before = self.topology.lock().asked_at;
         let _asking = self.asking.lock().await;
         {
-            let topology = self.topology();
+            let topology = self.topology.lock();
             let is_recent = topology.asked_at.is_some_and(|at| at.elapsed() < ASKED_EVERY);
             if topology.asked_at != before || (topology.failed.is_some() && is_recent) {
                 // Another caller has asked meanwhile, or no member answered a moment ago.
@@ -302,7 +303,7 @@ impl Cluster {
         }
         let mut hosts: Vec<HostAndPort> =
             self.members.seeds.iter().filter_map(Endpoint::host_and_port).collect();
-        let known = self.topology().known.clone();
+        let known = self.topology.lock().known.clone();
         for address in known {
             if !hosts.contains(&address) {
                 hosts.push(address);
@@ -322,7 +323,7 @@ impl Cluster {
             None => {
                 let fault = most_useful_fault(answers)
                     .unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
-                let mut topology = self.topology();
+                let mut topology = self.topology.lock();
                 (topology.asked_at, topology.failed) = (Some(Instant::now()), Some(fault.clone()));
                 Err(fault)
             }
@@ -336,7 +337,7 @@ impl Cluster {
             owners[range].fill(Some(primary.address.clone()));
             self.link_to(&primary.address);
         }
-        let mut topology = self.topology();
+        let mut topology = self.topology.lock();
         let has_moved = !topology.owners.is_empty() && topology.owners != owners;
         topology.links.retain(|address, _| map.has_primary(address));
         topology.silent.retain(|address, _| map.has_primary(address));
@@ -348,10 +349,6 @@ impl Cluster {
             // Waiters set their places on the new servers.
             self.pushes.interrupted();
         }
-    }
-
-    fn topology(&self) -> MutexGuard<'_, Topology> {
-        self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,12 +1,13 @@
 //! What a server says about itself: who it is, since when it remembers its leases, and what makes it unfit to
 //! hold locks.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::redis::client::Command;
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
+use crate::sync::Mutex;
 
 /// What a server said about itself at one moment.
 #[derive(Clone, Debug)]
@@ -165,7 +166,7 @@ impl Seen {
     /// Records what the server says now. `None` if it refuses.
     pub(crate) fn note(&self, facts: Option<Facts>) -> Option<Arc<Facts>> {
         let now = Instant::now();
-        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.0.lock();
         history.last = facts.map(|facts| {
             Arc::new(match &history.known {
                 Some((earlier, alive)) => facts.after(earlier, *alive, now),
@@ -180,14 +181,14 @@ impl Seen {
 
     /// Records the end of the connection. The server may have been alive until now.
     pub(crate) fn note_end(&self) {
-        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.0.lock();
         if let Some((_, alive)) = &mut history.known {
             *alive = Instant::now();
         }
     }
 
     pub(crate) fn last(&self) -> Option<Arc<Facts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).last.clone()
+        self.0.lock().last.clone()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::node::redis::connect::login::Login;
 use crate::node::redis::connect::stream::{FirstBytes, connect};
 use crate::node::redis::faults::{connect_fault, disconnect_before_use, refused, socket_fault};
 use crate::node::redis::wire::{Broken, Driver, Value, Wire};
+use crate::sync::Mutex;
 
 /// What each server answered, by its index.
 pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
@@ -91,7 +92,7 @@ impl Line {
         question: &Command,
     ) -> Result<Value, NodeFault> {
         // If the caller gives up, the connection ends. It may never answer.
-        let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let idle = self.0.lock().take();
         let answered = match idle {
             Some(mut open) => open.ask(question).await.ok().map(|answer| (open, answer)),
             None => None,
@@ -104,7 +105,7 @@ impl Line {
                 (open, answer)
             }
         };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(open);
+        *self.0.lock() = Some(open);
         match answer {
             Value::Error(error) => Err(refused(error.code(), error.details(), account)),
             answer => Ok(answer),

@@ -4,7 +4,7 @@
 //! removes it. A script reads it when the client connects, and stamps it anew if it is missing or foreign. After each request that
 //! may grant or extend a lease, the client reads it again in the same write (`exchange`, `together`).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
@@ -17,6 +17,7 @@ use crate::node::redis::servers::slots::SlotMap;
 use crate::node::redis::wire::{Broken, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
+use crate::sync::Mutex;
 
 /// What one connection knows of its server's marker.
 pub(crate) struct Marker {
@@ -121,7 +122,7 @@ impl Marker {
     ///
     /// The machine may have slept between the server's answer and now, so the answer is as old as the question.
     pub(crate) fn stamped(&self, reply: &Value, asked: protocol::Instant) {
-        let (now, mut known) = (Instant::now(), self.known());
+        let (now, mut known) = (Instant::now(), self.known.lock());
         *known = match (stamp(reply, now, asked), known.take()) {
             // The age comes from the server's clock. If that clock is set ahead, the marker is no older for it.
             (Some(new), Some(old)) if old.time() == new.time() => {
@@ -138,7 +139,8 @@ impl Marker {
     /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once that another has taken its place. The
     /// marker does not show it either, but the script does. No failover is over within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
-        self.known()
+        self.known
+            .lock()
             .as_ref()
             .is_none_or(|stamp| SystemClock.now().saturating_since(stamp.checked) >= CHECKED_EVERY)
     }
@@ -146,7 +148,7 @@ impl Marker {
     /// True if the reply to [`question`](Self::question) is the known marker. Otherwise the script must run again.
     pub(crate) fn is_known_by<E>(&self, reply: &Result<Value, E>) -> bool {
         match reply {
-            Ok(Value::Text(text)) => self.known().as_ref().is_some_and(|stamp| stamp.text == *text),
+            Ok(Value::Text(text)) => self.known.lock().as_ref().is_some_and(|stamp| stamp.text == *text),
             _ => false,
         }
     }
@@ -174,11 +176,7 @@ impl Marker {
     }
 
     fn age(&self) -> Option<Duration> {
-        self.known().as_ref().map(|stamp| stamp.at.elapsed())
-    }
-
-    fn known(&self) -> MutexGuard<'_, Option<Stamp>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().as_ref().map(|stamp| stamp.at.elapsed())
     }
 }
 

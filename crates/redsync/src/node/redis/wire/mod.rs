@@ -16,7 +16,7 @@ mod value;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -28,6 +28,7 @@ pub(crate) use self::decode::TOO_LARGE;
 use self::decode::{Decoder, Message};
 use self::requests::Requests;
 pub(crate) use self::value::{Broken, ErrorReply, Value};
+use crate::sync::{Mutex, MutexGuard};
 
 /// The bytes to and from a server.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -118,7 +119,7 @@ impl Wire {
 
     /// Sends requests, with no other one in between.
     pub(crate) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> [Pending; N] {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(broken) = &state.broken {
             return commands.map(|_| Pending(Place::Broken(broken.clone())));
         }
@@ -138,7 +139,7 @@ impl Wire {
         new: impl FnOnce(bool) -> Command,
         join: impl FnOnce(Command) -> Command,
     ) -> Option<Pending> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.callers() < ALONE || state.broken.is_some() {
             return None;
         }
@@ -164,7 +165,7 @@ impl Wire {
         // The driver starts with writing, so it need not be woken before.
         let Some(driver) = driver else { return };
         let is_written = !is_driver_due
-            && self.stream.try_lock().is_ok_and(|mut stream| {
+            && self.stream.try_lock().is_some_and(|mut stream| {
                 // Otherwise tokio might put off the writing, if the caller's task has done much already.
                 let flushing = pin!(unconstrained(poll_fn(|context| self.flush(&mut stream, context))));
                 // With the driver's waker, because the driver goes on if the socket takes no more.
@@ -184,7 +185,7 @@ impl Wire {
             if stream.done == stream.bytes.len() {
                 stream.bytes.clear();
                 stream.done = 0;
-                stream.bytes = self.state().requests.take_unwritten(std::mem::take(&mut stream.bytes));
+                stream.bytes = self.state.lock().requests.take_unwritten(std::mem::take(&mut stream.bytes));
                 if stream.bytes.is_empty() {
                     stream.failure = ready!(Pin::new(transport).poll_flush(context)).err();
                     break;
@@ -207,18 +208,14 @@ impl Wire {
     /// Ends the connection, and fails all requests.
     fn close(&self, cause: io::Error, woken: &mut Vec<Waker>) {
         let written = {
-            let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stream = self.stream.lock();
             stream.transport = None;
             stream.written
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let broken = Broken { is_sent: false, cause: Arc::new(cause) };
         let broken = state.broken.get_or_insert(broken).clone();
         state.requests.fail(written, &broken, woken);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -236,7 +233,7 @@ impl Future for Pending {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = match &self.0 {
-            Place::Slot(wire, slot) => ready!(wire.state().requests.poll(*slot, context.waker())),
+            Place::Slot(wire, slot) => ready!(wire.state.lock().requests.poll(*slot, context.waker())),
             Place::Broken(broken) => Err(broken.clone()),
             Place::Taken => unreachable!("a future is not polled any more after it has completed"),
         };
@@ -249,7 +246,7 @@ impl Drop for Pending {
     fn drop(&mut self) {
         if let Place::Slot(wire, slot) = &self.0 {
             // Dropped without the lock, because it may own a task with further requests.
-            let waker = wire.state().requests.abandon(*slot);
+            let waker = wire.state.lock().requests.abandon(*slot);
             drop(waker);
         }
     }
@@ -283,7 +280,7 @@ impl Driver {
     /// Reads and writes as much as it can. Completes with the reason when the connection has broken.
     fn work(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let (is_early, has_unwritten) = {
-            let mut state = self.wire.state();
+            let mut state = self.wire.state.lock();
             match &mut state.driver {
                 Some(waker) => waker.clone_from(context.waker()),
                 None => state.driver = Some(context.waker().clone()),
@@ -297,7 +294,7 @@ impl Driver {
         loop {
             self.make_room();
             let read = {
-                let mut stream = self.wire.stream.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut stream = self.wire.stream.lock();
                 let stream = &mut *stream;
                 if !is_early && (has_unwritten || stream.is_blocked) {
                     _ = self.wire.flush(stream, context);
@@ -343,7 +340,7 @@ impl Driver {
 
     /// Gives each caller its reply.
     fn deliver(&mut self) -> io::Result<()> {
-        let mut state = self.wire.state();
+        let mut state = self.wire.state.lock();
         loop {
             let (used, message) = match self.decoder.next(&self.input[self.begin..self.end]) {
                 Ok(next) => next,
@@ -367,7 +364,7 @@ impl Driver {
                     _ => {
                         drop(state);
                         (self.on_push)(&push);
-                        state = self.wire.state();
+                        state = self.wire.state.lock();
                     }
                 },
             }
