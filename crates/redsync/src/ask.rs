@@ -232,12 +232,12 @@ impl Count {
 
     /// True if no further answer can change the result. A failure must also have its final kind.
     fn is_decided(&self, outstanding: usize) -> bool {
+        let tolerated = self.tally.quorum().tolerated();
         match self.tally.verdict() {
             Verdict::Reached => true,
             Verdict::Open => false,
             Verdict::OutOfReach => {
-                self.deciding_errors() > self.tolerated()
-                    || self.deciding_errors() + outstanding <= self.tolerated()
+                self.deciding_errors() > tolerated || self.deciding_errors() + outstanding <= tolerated
             }
         }
     }
@@ -253,7 +253,7 @@ impl Count {
             return Ok(());
         }
         let is_taken = self.errors.iter().any(|error| matches!(error, NodeError::Taken { .. }));
-        let is_decisive = self.deciding_errors() > self.tolerated();
+        let is_decisive = self.deciding_errors() > self.tally.quorum().tolerated();
         let (operation, total, nodes) = (self.operation, self.tally.quorum().nodes(), take(&mut self.errors));
         let name = name.clone();
         Err(match (operation, is_decisive) {
@@ -271,12 +271,6 @@ impl Count {
     fn deciding_errors(&self) -> usize {
         let is_lock = self.operation == Operation::Lock;
         self.errors.iter().filter(|error| error.is_answer() != is_lock).count()
-    }
-
-    /// Returns how many of these errors still leave a majority.
-    const fn tolerated(&self) -> usize {
-        let quorum = self.tally.quorum();
-        quorum.nodes() - quorum.majority()
     }
 }
 

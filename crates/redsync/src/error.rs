@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Applied, Holder, InvalidUrl, NodeFault, Remedy};
-use crate::protocol::{InvalidOption, LockName};
+use crate::protocol::{InvalidOption, LockName, Quorum};
 
 /// Why a lock could not be acquired, extended, released or looked at.
 ///
@@ -218,7 +218,7 @@ impl Error {
     pub(crate) fn wait_for_restarted(&self) -> Option<Duration> {
         let Self::NoQuorum { operation: Operation::Lock, total, nodes, .. } = self else { return None };
         let is_silent = |node: &&NodeError| !node.is_answer() && !node.is_withheld();
-        if nodes.iter().filter(is_silent).count() > total - (total / 2 + 1) {
+        if nodes.iter().filter(is_silent).count() > Quorum::of(*total).ok()?.tolerated() {
             return None;
         }
         let waits = nodes.iter().filter_map(|node| match node {
@@ -232,7 +232,7 @@ impl Error {
     /// the nodes need different changes, it is what most of them need. `None` if a later try may succeed.
     pub fn remedy(&self) -> Option<Remedy> {
         let Self::NoQuorum { total, nodes, .. } = self else { return None };
-        Remedy::of_too_many(nodes.iter().filter_map(NodeError::remedy), *total)
+        Remedy::of_too_many(nodes.iter().filter_map(NodeError::remedy), Quorum::of(*total).ok()?)
     }
 
     /// The nodes that did not agree. Empty if no node was asked.
@@ -303,7 +303,7 @@ impl fmt::Display for Error {
                 if let Some(name) = name {
                     write!(f, " lock {name:?}")?;
                 }
-                let needed = total / 2 + 1;
+                let needed = Quorum::majority_of(*total);
                 let failed = nodes.iter().filter(|node| !node.is_answer()).count();
                 let is_withheld = nodes.iter().any(NodeError::is_withheld);
                 match (total, operation) {

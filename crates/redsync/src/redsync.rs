@@ -259,8 +259,7 @@ impl Redsync {
             }
         }
         if known < majority {
-            let total = self.core.quorum.nodes();
-            return Err(Error::NoQuorum { name: None, operation: Operation::Connect, total, nodes: errors });
+            return Err(core.no_quorum(None, Operation::Connect, errors));
         }
         Ok(())
     }

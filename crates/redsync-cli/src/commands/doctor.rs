@@ -8,6 +8,7 @@ use std::time::Duration;
 use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
 use redsync::{Error, LockOptions, Remedy};
+use redsync_proto::Quorum;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -86,7 +87,7 @@ fn refused() -> (Exit, String) {
 
 /// Returns the exit code, and whether clients can take locks.
 fn verdict(nodes: &[Checkup]) -> (Exit, String) {
-    let (total, majority) = (nodes.len(), nodes.len() / 2 + 1);
+    let (total, majority) = (nodes.len(), Quorum::majority_of(nodes.len()));
     let able: Vec<&Checkup> = nodes.iter().filter(|node| node.keeps_locks()).collect();
     let count = match total {
         1 if nodes.iter().all(|node| node.is_store) => {
@@ -118,7 +119,7 @@ fn remedy(nodes: &[Checkup]) -> Option<Remedy> {
     let count = |remedy: &Remedy| remedies.iter().filter(|other| *other == remedy).count();
     // Among equally frequent ones, the last wins: without access, the client sees nothing else.
     let most = [Remedy::Store, Remedy::Node, Remedy::Access].into_iter().max_by_key(count);
-    most.filter(|_| nodes.len() - remedies.len() < nodes.len() / 2 + 1)
+    most.filter(|_| nodes.len() - remedies.len() < Quorum::majority_of(nodes.len()))
 }
 
 /// Adds an error to each node that is the same server as an earlier one. Returns true if there are any.

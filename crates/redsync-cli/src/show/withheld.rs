@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use redsync::inspect::{Inspection, NodeReport};
 use redsync::node::Uptime;
+use redsync_proto::Quorum;
 
 use crate::text::duration::in_words;
 
@@ -53,7 +54,7 @@ impl<'a> Withheld<'a> {
     /// without them.
     pub(crate) fn is_in_the_way(&self) -> bool {
         let nodes = self.inspection.nodes();
-        let majority = nodes.len() / 2 + 1;
+        let majority = Quorum::majority_of(nodes.len());
         let free = nodes.iter().filter(|report| match &report.answer {
             Ok(None) => true,
             // A restarted node grants leases to a waiter, but they do not count yet.

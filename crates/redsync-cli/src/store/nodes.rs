@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use redsync::node::{Proposal, SqliteNode, redacted};
 use redsync::{Builder, Error, Lease, LockOptions, Mutex, Redsync};
+use redsync_proto::Quorum;
 use serde_json::json;
 
 use crate::cli::{Global, Switch};
@@ -150,7 +151,7 @@ async fn open_urls(
     let addresses: Vec<String> = urls.iter().map(|url| redacted(url)).collect();
     let quorum = match size {
         1 => "locking on 1 node".to_owned(),
-        _ => format!("locking on {size} nodes, of which {} must agree", size / 2 + 1),
+        _ => format!("locking on {size} nodes, of which {} must agree", Quorum::majority_of(size)),
     };
     report.detail("nodes", &format!("{quorum}: {} (from {source})", addresses.join(", ")));
     let (redsync, is_local) = (builder.build()?, are_files(urls));

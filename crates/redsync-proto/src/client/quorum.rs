@@ -31,7 +31,17 @@ impl Quorum {
 
     /// M: how many of them are a majority.
     pub const fn majority(self) -> usize {
-        self.nodes / 2 + 1
+        Self::majority_of(self.nodes)
+    }
+
+    /// How many of `voters` are a majority.
+    pub const fn majority_of(voters: usize) -> usize {
+        voters / 2 + 1
+    }
+
+    /// N − M: how many nodes may fail, and still leave a majority.
+    pub const fn tolerated(self) -> usize {
+        self.nodes - self.majority()
     }
 }
 
@@ -79,7 +89,7 @@ impl Tally {
     pub const fn verdict(&self) -> Verdict {
         if self.agreed >= self.quorum.majority() {
             Verdict::Reached
-        } else if self.quorum.nodes() - self.declined < self.quorum.majority() {
+        } else if self.declined > self.quorum.tolerated() {
             Verdict::OutOfReach
         } else {
             Verdict::Open

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::clock::Clock;
-use crate::protocol::{Instant, RequestTimeout, Ticket};
+use crate::protocol::{Instant, Quorum, RequestTimeout, Ticket};
 use crate::sync::{Mutex, MutexGuard};
 
 /// Draws tickets, and knows the nodes' clocks and how far away they are.
@@ -80,7 +80,7 @@ impl Tickets {
             not_ahead += usize::from(micros <= most.saturating_add(tolerated));
         }
         // Fewer than a majority may all be wrong.
-        let is_unknown = known <= self.nodes.len() / 2;
+        let is_unknown = known < Quorum::majority_of(self.nodes.len());
         if is_unknown || (not_behind > known / 2 && not_ahead >= known - known / 2) {
             return micros;
         }

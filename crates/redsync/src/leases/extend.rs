@@ -74,12 +74,7 @@ impl LeaseSet {
         }
         match withheld.is_empty() || votes >= self.core.quorum.majority() {
             true => Ok(()),
-            false => Err(Error::NoQuorum {
-                name: Some(self.name()),
-                operation: Operation::Extend,
-                total: self.core.quorum.nodes(),
-                nodes: withheld,
-            }),
+            false => Err(self.core.no_quorum(Some(self.name()), Operation::Extend, withheld)),
         }
     }
 

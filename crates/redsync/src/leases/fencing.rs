@@ -85,7 +85,7 @@ impl LeaseSet {
     /// Returns why no majority has counted. No new token helps if so many nodes cannot count that the others are no majority.
     pub(crate) fn uncounted(&self) -> (Error, Option<Setback>) {
         let (uncounted, quorum) = (self.state.lock().uncounted(), self.core.quorum);
-        let setback = (uncounted.len() <= quorum.nodes() - quorum.majority()).then_some(Setback::Uncounted);
+        let setback = (uncounted.len() <= quorum.tolerated()).then_some(Setback::Uncounted);
         if uncounted.is_empty() {
             // Restarted nodes granted the leases. The client releases them, and the nodes grant them anew.
             return (self.exhausted(), setback);
@@ -99,11 +99,6 @@ impl LeaseSet {
     }
 
     fn no_quorum(&self, nodes: Vec<NodeError>) -> Error {
-        Error::NoQuorum {
-            name: Some(self.name()),
-            operation: Operation::Lock,
-            total: self.core.quorum.nodes(),
-            nodes,
-        }
+        self.core.no_quorum(Some(self.name()), Operation::Lock, nodes)
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(crate) use self::release::Closing;
 use crate::background::{Deadline, Keeper, Leaving, TaskTracker, Tickets};
 use crate::clock::Clock;
-use crate::error::{Error, NodeError};
+use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::lock::caller::Caller;
 use crate::lock::lost::Signals;
@@ -88,6 +88,20 @@ impl Core {
 
     pub(crate) fn time_until(&self, end: Option<Instant>) -> Duration {
         end.map_or(Duration::MAX, |end| end.saturating_since(self.clock.now()))
+    }
+
+    pub(crate) fn no_quorum(
+        &self,
+        name: Option<LockName>,
+        operation: Operation,
+        nodes: Vec<NodeError>,
+    ) -> Error {
+        Error::NoQuorum { name, operation, total: self.quorum.nodes(), nodes }
+    }
+
+    /// The index of the node that `error` is about.
+    pub(crate) fn index_of(&self, error: &NodeError) -> Option<usize> {
+        self.nodes.iter().position(|node| node.to_string() == error.node())
     }
 
     /// The indexes of all nodes.

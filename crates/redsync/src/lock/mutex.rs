@@ -365,15 +365,14 @@ pub(crate) fn at_the_limit(core: &Core, settings: &Arc<Settings>, error: Error) 
     let Error::NoQuorum { name: Some(name), operation, total, nodes } = error else { return error };
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
-        NodeError::Timeout { node, after } if *after < timeout => {
-            let index = core.nodes.iter().position(|other| other.to_string() == *node);
-            index.is_some_and(|index| core.tickets.may_yet_answer(index, *after))
+        NodeError::Timeout { after, .. } if *after < timeout => {
+            core.index_of(error).is_some_and(|index| core.tickets.may_yet_answer(index, *after))
         }
         _ => false,
     };
     let nodes: Vec<NodeError> = nodes.into_iter().filter(|error| !is_cut_short(error)).collect();
     let failed = nodes.iter().filter(|error| !error.is_answer()).count();
-    match total - failed > total / 2 {
+    match failed <= core.quorum.tolerated() {
         true => Error::Taken { name, operation, nodes },
         false => Error::NoQuorum { name: Some(name), operation, total, nodes },
     }

@@ -155,7 +155,7 @@ impl Inspection {
     /// [`Error::remedy`](crate::Error::remedy).
     pub fn remedy(&self) -> Option<Remedy> {
         let failures = self.nodes.iter().filter_map(|node| node.answer.as_ref().err());
-        Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum.nodes())
+        Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum)
     }
 
     /// Who holds the lock, if one token has a majority.

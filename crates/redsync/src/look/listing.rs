@@ -24,8 +24,7 @@ pub struct Listing {
     pub failures: Vec<NodeError>,
     /// True if there are more locks than [`Listing::MOST`], and the others are left out.
     pub is_cut: bool,
-    /// How many nodes there are.
-    total: usize,
+    quorum: Quorum,
 }
 
 /// One lock in a [`Listing`].
@@ -51,7 +50,7 @@ impl Listing {
 
     /// What a person has to change, if so many nodes need it that no majority can answer; see [`Error::remedy`].
     pub fn remedy(&self) -> Option<Remedy> {
-        Remedy::of_too_many(self.failures.iter().filter_map(NodeError::remedy), self.total)
+        Remedy::of_too_many(self.failures.iter().filter_map(NodeError::remedy), self.quorum)
     }
 
     /// The locks that one token holds by majority, with their holders.
@@ -129,7 +128,7 @@ impl Redsync {
         is_cut |= locks.len() > Listing::MOST;
         locks.truncate(Listing::MOST);
         let failures = failures.into_iter().map(|(_, error)| error).collect();
-        Ok(Listing { locks, failures, is_cut, total: self.core.quorum.nodes() })
+        Ok(Listing { locks, failures, is_cut, quorum: self.core.quorum })
     }
 
     /// Looks again, by name, at the locks on which the nodes did not agree.

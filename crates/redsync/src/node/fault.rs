@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::protocol::Quorum;
 use crate::protocol::words::clean;
 
 /// Whether a node applied a request that failed.
@@ -60,14 +61,13 @@ pub enum Remedy {
 }
 
 impl Remedy {
-    /// Returns the most frequent of `remedies`, if the nodes without one are no majority of `total`.
-    pub(crate) fn of_too_many(remedies: impl Iterator<Item = Self>, total: usize) -> Option<Self> {
+    /// Returns the most frequent of `remedies`, if the nodes without one are no majority.
+    pub(crate) fn of_too_many(remedies: impl Iterator<Item = Self>, quorum: Quorum) -> Option<Self> {
         let counts = remedies.fold([0_usize; 3], |mut counts, remedy| {
             counts[remedy as usize] += 1;
             counts
         });
-        let tolerated = total - (total / 2 + 1);
-        if counts.iter().sum::<usize>() <= tolerated {
+        if counts.iter().sum::<usize>() <= quorum.tolerated() {
             return None;
         }
         // Among equally frequent ones, the first wins: without access, the client sees nothing else.
@@ -203,7 +203,9 @@ mod tests {
     #[test]
     fn a_remedy_counts_when_no_majority_is_left_without_it() {
         use Remedy::{Access, Node, Store};
-        let of = |remedies: &[Remedy], total| Remedy::of_too_many(remedies.iter().copied(), total);
+        let of = |remedies: &[Remedy], total| {
+            Remedy::of_too_many(remedies.iter().copied(), Quorum::of(total).unwrap())
+        };
         assert_eq!(of(&[], 1), None);
         assert_eq!(of(&[Store], 1), Some(Store));
         assert_eq!(of(&[Access], 3), None);

@@ -46,7 +46,7 @@ impl Waiter {
         let now = core.clock.now();
         let mut state = self.queue.state.lock();
         for error in error.nodes() {
-            let Some(index) = core.nodes.iter().position(|node| node.to_string() == error.node()) else {
+            let Some(index) = core.index_of(error) else {
                 continue;
             };
             let view = &mut state.views[index];
@@ -81,10 +81,10 @@ impl Waiter {
             let state = self.queue.state.lock();
             let failing = state.views.iter().filter_map(|view| view.failing.as_ref());
             let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
-            let remedy = Remedy::of_too_many(remedies, quorum.nodes());
+            let remedy = Remedy::of_too_many(remedies, quorum);
             let mut failing: Vec<Instant> = failing.map(|(_, since)| *since).collect();
             failing.sort_unstable();
-            (remedy, failing.get(quorum.nodes() - quorum.majority()).copied())
+            (remedy, failing.get(quorum.tolerated()).copied())
         };
         if remedy.is_some() {
             return Err(self.error(began, now));

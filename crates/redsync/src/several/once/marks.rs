@@ -97,8 +97,9 @@ impl Marks {
             match self.runs_if_unknown.filter(|_| votes.len() >= self.core.quorum.majority()) {
                 Some(true) => return Ok(Answer::Due(time)),
                 Some(false) => return Ok(Answer::Done(None)),
-                None => self.core.pause_after(self.no_quorum(errors), end).await?,
+                None => {}
             }
+            self.core.pause_after(self.core.no_quorum(Some(job), Operation::Lock, errors), end).await?;
         }
     }
 
@@ -165,11 +166,6 @@ impl Marks {
 
     fn node_name(&self, index: usize) -> String {
         self.core.nodes[index].to_string()
-    }
-
-    fn no_quorum(&self, nodes: Vec<NodeError>) -> Error {
-        let total = self.core.quorum.nodes();
-        Error::NoQuorum { name: Some(self.job.clone()), operation: Operation::Lock, total, nodes }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::node::redis::connect::login::Login;
 use crate::node::redis::servers::inquiry::{Line, Replies, ask_again, most_useful_fault};
 use crate::node::redis::wire::Value;
 use crate::node::{NodeFault, Remedy};
-use crate::protocol::Instant;
+use crate::protocol::{Instant, Quorum};
 
 /// A primary, by the name that its sentinels have for it.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ impl Watched {
     /// Returns the answer that more than half of all sentinels gave.
     fn decided(&self, answers: &Replies) -> Option<Named> {
         let (named, votes) = most_named(answers)?;
-        (votes > self.sentinels.len() / 2).then_some(named)
+        (votes >= Quorum::majority_of(self.sentinels.len())).then_some(named)
     }
 }
 
