@@ -101,9 +101,7 @@ impl Redsync {
     ///
     /// As there.
     pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        let mutex = self.mutex(lease.name()).expiry(lease.expiry());
-        let mutex = if lease.token().is_shared() { mutex.shared() } else { mutex };
-        mutex.adopt(lease)
+        Mutex { mutex: self.redsync.mutex_of(lease), thread: Arc::clone(&self.thread) }.adopt(lease)
     }
 
     /// Looks at a lock without taking it; see [`redsync::Redsync::inspect`](crate::Redsync::inspect).

@@ -11,15 +11,10 @@ use crate::clock::{Clock, SystemClock, until};
 use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
 use crate::leases::Core;
-use crate::lock::guard::Guard;
-use crate::lock::lease::Lease;
-use crate::lock::mutex::Mutex;
-use crate::look::inspection::{HealthWarning, Inspection, NodeReport};
 use crate::node::identities::{Identities, Voter};
-use crate::node::{self, ClientId, IntoNodes, Look, Node, NodeFault, Uptime};
-use crate::protocol::{Expiry, LockName, OwnerLabel, Quorum};
+use crate::node::{self, ClientId, IntoNodes, Node, NodeFault};
+use crate::protocol::{Expiry, OwnerLabel, Quorum};
 use crate::settings::Defaults;
-use crate::several::lock_all::LockAll;
 use crate::tokens::this_process;
 
 /// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync: `Redsync`, `New`.
@@ -32,7 +27,6 @@ use crate::tokens::this_process;
 pub struct Redsync {
     pub(crate) core: Arc<Core>,
     pub(crate) waiters: Arc<Waiters>,
-    pub(crate) process: OwnerLabel,
 }
 
 impl Redsync {
@@ -117,108 +111,8 @@ impl Redsync {
         }
     }
 
-    /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`] reserves. Go's redsync: `NewMutex`.
-    ///
-    /// This asks no node. A wrong name is an error when the mutex is first used.
-    pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(Arc::clone(&self.waiters), self.process.clone(), name.as_ref())
-    }
-
-    /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex); their order does not matter.
-    ///
-    /// Use it for work that touches several things, such as a transfer between two accounts. If you acquire the locks one by one
-    /// instead, two callers with different orders wait for each other for ever. All who want several of these locks must use
-    /// `lock_all`.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guards = redsync.lock_all(["account:7", "account:3"]).lock().await?;
-    /// guards.run(async { /* … the transfer … */ }).await?;
-    /// guards.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// This asks no node. No names, or a wrong one, are an error when the locks are first used.
-    pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
-        LockAll::new(names.into_iter().map(|name| self.mutex(name)).collect())
-    }
-
-    /// Takes over a held lock by its [`Lease`], with the lease's expiry and default options; see [`Mutex::adopt`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Mutex::adopt`].
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`Mutex::adopt`].
-    pub async fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        let mutex = self.mutex(lease.name()).expiry(lease.expiry());
-        let mutex = if lease.token().is_shared() { mutex.shared() } else { mutex };
-        mutex.adopt(lease).await
-    }
-
-    /// Looks at the lock called `name` without taking it: who holds it, who waits, and what each node says.
-    ///
-    /// Waits for every node, up to a second. Nodes that fail are part of the answer.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::InvalidOption`] for a wrong name. [`Error::Runtime`] outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. Nothing changes on the nodes.
-    pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        let name = LockName::new(name)?;
-        self.core.attend_caller()?;
-        let answers = self
-            .ask_all(move |node| {
-                let name = name.clone();
-                async move {
-                    let looked = node.inspect(&name).await?;
-                    Ok((looked, node.uptime(&name).await.unwrap_or(Uptime::Unknown)))
-                }
-            })
-            .await;
-        let reports = self.core.nodes.iter().zip(answers);
-        let max_expiry = self.core.defaults.max_expiry;
-        let reports = reports.map(|(node, answer)| {
-            let node = node.to_string();
-            match answer {
-                Ok((looked, uptime)) => {
-                    let Look { holder, readers, queue, waiting, fence, micros: _ } = looked;
-                    NodeReport {
-                        node,
-                        answer: Ok(holder),
-                        readers,
-                        queue,
-                        waiting,
-                        fence,
-                        uptime,
-                        max_expiry,
-                    }
-                }
-                Err(error) => NodeReport {
-                    node,
-                    answer: Err(error),
-                    readers: Vec::new(),
-                    queue: Vec::new(),
-                    waiting: 0,
-                    fence: None,
-                    uptime: Uptime::Unknown,
-                    max_expiry,
-                },
-            }
-        });
-        Ok(Inspection::new(self.core.quorum, reports.collect()))
-    }
-
     /// True if the votes of restarted nodes are withheld from locks without an option of their own; see
-    /// [`Mutex::restart_guard`].
+    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard).
     pub fn has_restart_guard(&self) -> bool {
         self.core.defaults.restart_guard
     }
@@ -264,28 +158,6 @@ impl Redsync {
         Ok(())
     }
 
-    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys forgets leases.
-    ///
-    /// The event `node is unfit to hold locks` reports the same each time a connection is made. Nodes that do not answer within
-    /// a second are left out.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Runtime`] outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. Nothing changes on the nodes.
-    pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
-        self.core.attend_caller()?;
-        let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
-        let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
-            let named = move |warning| HealthWarning { node: node.to_string(), warning };
-            answer.unwrap_or_default().into_iter().map(named)
-        });
-        Ok(told.collect())
-    }
-
     /// Waits until the background has released all guards that were dropped, and all attempts that were cancelled. Waits for
     /// `within` at most. Returns true if all is done.
     ///
@@ -304,7 +176,7 @@ impl Redsync {
     ///
     /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for their guards.
     ///
-    /// Guards that still exist stay exclusive until their [`valid_until`](Guard::valid_until). They can be extended and
+    /// Guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until). They can be extended and
     /// unlocked. A program need not call this: the background ends by itself after the last `Redsync`, `Mutex` and `Guard` are
     /// dropped.
     ///
@@ -416,14 +288,14 @@ impl Builder {
         self
     }
 
-    /// The label that tells people who holds a lock, for all locks; see [`Mutex::owner`]. Default: `host:pid`.
+    /// The label that tells people who holds a lock, for all locks; see [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
     pub fn owner(mut self, label: impl Into<String>) -> Self {
         self.owner = Some(label.into());
         self
     }
 
     /// Whether restarted nodes must wait before they vote, for all locks without an option of their own; see
-    /// [`Mutex::restart_guard`]. Default: on with several nodes, and where another server may take a node's place.
+    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and where another server may take a node's place.
     pub fn restart_guard(mut self, guard: bool) -> Self {
         self.restart_guard = Some(guard);
         self
@@ -440,7 +312,7 @@ impl Builder {
     }
 
     /// Whether waiters confirm a hand-over with the node, for all locks without an option of their own; see
-    /// [`Mutex::confirm_grants`]. Default: off.
+    /// [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
     pub fn confirm_grants(mut self, confirm: bool) -> Self {
         self.confirm_grants = confirm;
         self
@@ -482,7 +354,7 @@ impl Builder {
             nodes.push(node);
         }
         let quorum = Quorum::of(nodes.len())?;
-        let process = self.owner.map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
+        let owner = self.owner.map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
         let identities = (quorum.nodes() > 1).then(|| Arc::new(Identities::of(&nodes)));
         if let Some(identities) = &identities {
             for (index, node) in nodes.iter_mut().enumerate() {
@@ -498,6 +370,7 @@ impl Builder {
             restart_guard: self.restart_guard.unwrap_or(quorum.nodes() > 1 || may_fail_over),
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
+            owner,
         };
         let (client, tickets) = (ClientId::random(), Tickets::new(quorum.nodes()));
         events::describe(&nodes);
@@ -516,6 +389,6 @@ impl Builder {
             is_described,
         };
         let core = Arc::new(core);
-        Ok(Redsync { waiters: Waiters::new(Arc::clone(&core)), core, process })
+        Ok(Redsync { waiters: Waiters::new(Arc::clone(&core)), core })
     }
 }

@@ -42,7 +42,6 @@ impl Settings {
     pub(crate) fn new(
         name: LockName,
         options: LockOptions,
-        process: &OwnerLabel,
         defaults: &Defaults,
     ) -> Result<Self, InvalidOption> {
         let restart_guard = options.restart_guard.unwrap_or(defaults.restart_guard);
@@ -63,7 +62,7 @@ impl Settings {
             quarantine: restart_guard.then(|| options.quarantine(timing, max_expiry)),
             max_expiry,
             timing,
-            owner: options.owner.as_ref().map_or_else(|| Ok(process.clone()), OwnerLabel::new)?,
+            owner: options.owner.as_ref().map_or_else(|| Ok(defaults.owner.clone()), OwnerLabel::new)?,
             payload: options.payload.as_ref().map(Payload::new).transpose()?,
             options,
         })
@@ -226,8 +225,9 @@ impl LockOptions {
 }
 
 /// The options of all locks without options of their own.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Defaults {
+    pub(crate) owner: OwnerLabel,
     pub(crate) restart_guard: bool,
     /// The longest expiry of any client, if there is such a limit.
     pub(crate) max_expiry: Option<Expiry>,

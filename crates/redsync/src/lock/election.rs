@@ -45,7 +45,6 @@ use crate::redsync::Redsync;
 /// write after its term, unless the resource compares [terms](Leadership::term).
 #[derive(Clone, Debug)]
 pub struct Election {
-    redsync: Redsync,
     pub(crate) mutex: Mutex<Fence>,
 }
 
@@ -56,7 +55,7 @@ impl Redsync {
     ///
     /// This asks no node. A wrong name is an error when the election is first used.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
-        Election { redsync: self.clone(), mutex: self.mutex(name).fenced() }
+        Election { mutex: self.mutex(name).fenced() }
     }
 }
 
@@ -67,7 +66,7 @@ impl Election {
     /// The same election with `options` in place of all its options.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
-        Self { mutex: self.mutex.with(options), ..self }
+        Self { mutex: self.mutex.with(options) }
     }
 
     /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
@@ -116,7 +115,7 @@ impl Election {
             let leadership = match self.campaign().await {
                 Ok(leadership) => Arc::new(leadership),
                 Err(error) if is_outage(&error) => {
-                    let clock = &self.mutex.core.clock;
+                    let clock = &self.mutex.redsync.core.clock;
                     clock.sleep_until(clock.now() + Self::PAUSE).await;
                     continue;
                 }
@@ -135,7 +134,7 @@ impl Election {
 
     /// An [`Observer`], which tells who leads. It takes no part in the election.
     pub fn observe(&self) -> Observer {
-        Observer::new(self.redsync.clone(), self.mutex.name())
+        Observer::new(self.mutex.redsync.clone(), self.mutex.name())
     }
 }
 

@@ -17,11 +17,12 @@ use crate::lock::lease::Lease;
 use crate::lock::polling::{poll, try_once};
 use crate::lock::waiting::wait_in_queue;
 use crate::options::{LockOptions, option_methods};
-use crate::protocol::{Fence, Instant, InvalidOption, LockName, OwnerLabel, Ticket};
+use crate::protocol::{Fence, Instant, InvalidOption, LockName, Ticket};
+use crate::redsync::Redsync;
 use crate::settings::Settings;
 use crate::wait::Way;
 
-/// A lock by name, with its options: what [`Redsync::mutex`](crate::Redsync::mutex) returns.
+/// A lock by name, with its options: what [`Redsync::mutex`] returns.
 ///
 /// A `Mutex` holds nothing. Each acquisition returns its own [`Guard`], so tasks can share a `Mutex`. It is cheap to clone.
 /// Go's redsync: `Mutex` before it is locked.
@@ -32,9 +33,7 @@ use crate::wait::Way;
 /// [`fence`](Guard::fence).
 #[derive(Clone, Debug)]
 pub struct Mutex<F = ()> {
-    pub(crate) core: Arc<Core>,
-    pub(crate) waiters: Arc<Waiters>,
-    pub(crate) process: OwnerLabel,
+    pub(crate) redsync: Redsync,
     /// Checked once, when the mutex is made. A wrong name is kept with its error, which the first use returns: so that
     /// `redsync.mutex("orders:42").lock().await?` needs one `?`.
     name: Result<LockName, (String, InvalidOption)>,
@@ -46,14 +45,40 @@ pub struct Mutex<F = ()> {
 
 option_methods!([F] Mutex<F>, options);
 
-impl Mutex {
-    pub(crate) fn new(waiters: Arc<Waiters>, process: OwnerLabel, name: &str) -> Self {
-        let core = Arc::clone(&waiters.core);
-        let name = LockName::new(name).map_err(|invalid| (name.to_owned(), invalid));
-        let options = LockOptions::new();
-        Self { core, waiters, process, name, options, is_shared: false, fence: PhantomData }
+impl Redsync {
+    /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`] reserves. Go's redsync: `NewMutex`.
+    ///
+    /// This asks no node. A wrong name is an error when the mutex is first used.
+    pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
+        let name = LockName::new(&name).map_err(|invalid| (name.as_ref().to_owned(), invalid));
+        Mutex {
+            redsync: self.clone(),
+            name,
+            options: LockOptions::new(),
+            is_shared: false,
+            fence: PhantomData,
+        }
     }
 
+    /// Takes over a held lock by its [`Lease`], with the lease's expiry and default options; see [`Mutex::adopt`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Mutex::adopt`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Mutex::adopt`].
+    pub async fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
+        self.mutex_of(lease).adopt(lease).await
+    }
+
+    pub(crate) fn mutex_of(&self, lease: &Lease) -> Mutex {
+        Mutex { is_shared: lease.token().is_shared(), ..self.mutex(lease.name()).expiry(lease.expiry()) }
+    }
+}
+
+impl Mutex {
     /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then expires, and the event
@@ -105,8 +130,8 @@ impl Mutex {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn fenced(self) -> Mutex<Fence> {
-        let Self { core, waiters, process, name, options, is_shared, fence: PhantomData } = self;
-        Mutex { core, waiters, process, name, options, is_shared, fence: PhantomData }
+        let Self { redsync, name, options, is_shared, fence: PhantomData } = self;
+        Mutex { redsync, name, options, is_shared, fence: PhantomData }
     }
 }
 
@@ -177,17 +202,18 @@ impl<F: MaybeFence> Mutex<F> {
     ///   waiting does not help, as with a wrong password; see [`Error::remedy`].
     /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease is over when it arrives.
     /// * [`Error::InvalidOption`] for a wrong option or name. No node is asked.
-    /// * [`Error::ShutDown`] after [`Redsync::shutdown`](crate::Redsync::shutdown).
+    /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
     ///
     /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
         let settings = self.settings()?;
-        let began = self.core.attend_caller()?;
-        let mut acquiring = Acquiring::begin(&self.core, &settings.name, began);
+        let began = self.redsync.core.attend_caller()?;
+        let mut acquiring = Acquiring::begin(&self.redsync.core, &settings.name, began);
         let span = tracing::debug_span!("lock", lock = %settings.name);
-        let locked = wait_and_lock(&self.waiters, &settings, None, &mut acquiring).instrument(span).await;
+        let locked =
+            wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring).instrument(span).await;
         acquiring.end(locked)?.fenced()
     }
 
@@ -203,10 +229,11 @@ impl<F: MaybeFence> Mutex<F> {
     /// May be dropped at any point. The background releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let settings = self.settings()?;
-        let mut acquiring = Acquiring::begin(&self.core, &settings.name, self.core.clock.now());
+        let mut acquiring =
+            Acquiring::begin(&self.redsync.core, &settings.name, self.redsync.core.clock.now());
         acquiring.tries = 1;
         let span = tracing::debug_span!("lock", lock = %settings.name);
-        let tried = try_once(&self.core, &settings, None).instrument(span).await;
+        let tried = try_once(&self.redsync.core, &settings, None).instrument(span).await;
         match acquiring.end(tried) {
             Ok(guard) => guard.fenced().map(Some),
             Err(Error::Taken { .. }) => Ok(None),
@@ -256,7 +283,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// * [`Error::AlreadyExpired`], [`Error::Taken`] or [`Error::NoQuorum`], as [`Guard::extend`].
     /// * [`Error::InvalidOption`] if the lease belongs to another lock, if a [fenced](Mutex::fenced) mutex adopts a lease
     ///   without a fence, or if only one of mutex and lease is a reader's.
-    /// * [`Error::ShutDown`] after [`Redsync::shutdown`](crate::Redsync::shutdown).
+    /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
     ///
@@ -271,17 +298,17 @@ impl<F: MaybeFence> Mutex<F> {
             };
             return Err(InvalidOption::new("lease", reason).into());
         }
-        if self.core.keeper.is_shut() {
+        if self.redsync.core.keeper.is_shut() {
             return Err(Error::ShutDown);
         }
         let config = settings.config_for(lease.token().clone(), lease.fence());
-        let leases = LeaseSet::new(Arc::clone(&self.core), config);
+        let leases = LeaseSet::new(Arc::clone(&self.redsync.core), config);
         let adopted = leases.adopt(lease.pending_expiry(), lease.fence()).await;
         events::adopted(lease.name(), || leases.remaining(), adopted.as_ref());
         adopted?;
         let guard = Guard::new(Arc::clone(&leases)).announced();
         leases.begin_keeping();
-        if self.core.keeper.is_shut() {
+        if self.redsync.core.keeper.is_shut() {
             // The lock stays with its former holder.
             guard.into_lease();
             return Err(Error::ShutDown);
@@ -300,7 +327,8 @@ impl<F: MaybeFence> Mutex<F> {
     /// If dropped midway, some nodes may have released the lock and others not.
     pub async fn release(&self, lease: &Lease) -> Result<(), Error> {
         let settings = self.settings_for(lease)?;
-        let leases = LeaseSet::new(Arc::clone(&self.core), settings.config_for(lease.token().clone(), None));
+        let leases =
+            LeaseSet::new(Arc::clone(&self.redsync.core), settings.config_for(lease.token().clone(), None));
         leases.presume(lease.pending_expiry());
         let released = leases.release().await;
         events::released(lease.name(), released.as_ref());
@@ -317,8 +345,7 @@ impl<F: MaybeFence> Mutex<F> {
 
     /// The settings of this lock, with `options` in place of its own.
     pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
-        let mut settings =
-            Settings::new(self.checked_name()?.clone(), options, &self.process, &self.core.defaults)?;
+        let mut settings = Settings::new(self.checked_name()?.clone(), options, &self.redsync.core.defaults)?;
         (settings.is_fenced, settings.is_shared) = (F::IS_ASKED_FOR, self.is_shared);
         Ok(settings)
     }

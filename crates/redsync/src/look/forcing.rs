@@ -4,7 +4,6 @@
 //! counter. The release then hands the lock to the first waiter. If the token no longer holds, nothing
 //! changes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
@@ -16,10 +15,9 @@ use crate::look::release_request::{LIFE, name_of_request};
 use crate::node::{Claim, Holder, IfFree, TimeLeft};
 use crate::options::LockOptions;
 use crate::protocol::{Expiry, Fence, InvalidOption, Proposal, Token};
-use crate::redsync::Redsync;
 
 impl Mutex {
-    /// Asks `holder`, as [`Redsync::inspect`] returned it, to release the lock. `reason` is for people: up to 256 bytes without
+    /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the lock. `reason` is for people: up to 256 bytes without
     /// control characters, or empty. If readers hold the lock, asks those that [`Inspection::readers`] names now.
     ///
     /// A holder that awaits [`Guard::release_requested`](crate::Guard::release_requested) hears of it within about a second, and
@@ -37,13 +35,13 @@ impl Mutex {
     pub async fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
         let lock = self.settings()?.name.clone();
         let holders = match is_read(holder) {
-            true => self.redsync().inspect(&lock).await?.readers(),
+            true => self.redsync.inspect(&lock).await?.readers(),
             false => vec![holder.clone()],
         };
         let mut is_new = false;
         for holder in holders {
             let name = name_of_request(&lock, holder.token())?;
-            let request = Self::new(Arc::clone(&self.waiters), self.process.clone(), name.as_str());
+            let request = self.redsync.mutex(name);
             let mut options = LockOptions::new().expiry(LIFE).renew(false).restart_guard(false);
             options.owner.clone_from(&self.options.owner);
             options.payload = Some(reason.to_owned()).filter(|reason| !reason.is_empty());
@@ -54,7 +52,7 @@ impl Mutex {
         Ok(is_new)
     }
 
-    /// Ends the lease of `holder`, as [`Redsync::inspect`] returned it, and hands the lock to the first
+    /// Ends the lease of `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, and hands the lock to the first
     /// waiter. Does nothing if another client holds the lock by now.
     ///
     /// Use this for a holder that hangs or was forgotten. **The holder continues to work** until its next
@@ -87,7 +85,7 @@ impl Mutex {
             // Refuses a token before it sends anything.
             sendable_token(holder)?;
         }
-        let inspection = self.redsync().inspect(&name).await?;
+        let inspection = self.redsync.inspect(&name).await?;
         let counters = inspection.nodes().iter().filter_map(|report| report.fence);
         let stale_from = counters.max().and_then(|highest| Fence::new(highest.as_u64() + 1).ok());
         if !is_read(holder) {
@@ -128,7 +126,7 @@ impl Mutex {
             let claim = claim.fenced(Proposal::new(fence, retention));
             // Errors do not matter here: the next grant on that node raises its counter.
             let _ = self
-                .redsync()
+                .redsync
                 .ask_all(move |node| {
                     let claim = claim.clone();
                     async move { node.extend(&claim, IfFree::Leave).await }
@@ -137,11 +135,6 @@ impl Mutex {
         }
         let lease = Lease::from_parts(&settings.name, token.as_str(), expiry.as_duration())?;
         self.release(&lease).await
-    }
-
-    fn redsync(&self) -> Redsync {
-        let (core, waiters) = (Arc::clone(&self.core), Arc::clone(&self.waiters));
-        Redsync { core, waiters, process: self.process.clone() }
     }
 }
 

@@ -4,11 +4,71 @@ use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
-use crate::error::NodeError;
-use crate::node::{Holder, QueueEntry, Remedy, TimeLeft, Uptime};
-use crate::protocol::{Drift, DriftFactor, Expiry, Fence, Quarantine, Quorum};
+use crate::error::{Error, NodeError};
+use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
+use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum};
+use crate::redsync::Redsync;
 
-/// What each node says about a lock, and what a majority says: the result of [`Redsync::inspect`](crate::Redsync::inspect).
+impl Redsync {
+    /// Looks at the lock called `name` without taking it: who holds it, who waits, and what each node says.
+    ///
+    /// Waits for every node, up to a second. Nodes that fail are part of the answer.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOption`] for a wrong name. [`Error::Runtime`] outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Nothing changes on the nodes.
+    pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
+        let name = LockName::new(name)?;
+        self.core.attend_caller()?;
+        let answers = self
+            .ask_all(move |node| {
+                let name = name.clone();
+                async move {
+                    let looked = node.inspect(&name).await?;
+                    Ok((looked, node.uptime(&name).await.unwrap_or(Uptime::Unknown)))
+                }
+            })
+            .await;
+        let reports = self.core.nodes.iter().zip(answers).map(|(node, answer)| {
+            let (look, uptime, error) = match answer {
+                Ok((look, uptime)) => (look, uptime, None),
+                Err(error) => (Look::new(None, Vec::new(), 0), Uptime::Unknown, Some(error)),
+            };
+            let Look { holder, readers, queue, waiting, fence, micros: _ } = look;
+            let (answer, max_expiry) = (error.map_or(Ok(holder), Err), self.core.defaults.max_expiry);
+            NodeReport { node: node.to_string(), answer, readers, queue, waiting, fence, uptime, max_expiry }
+        });
+        Ok(Inspection { quorum: self.core.quorum, nodes: reports.collect() })
+    }
+
+    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys forgets leases.
+    ///
+    /// The event `node is unfit to hold locks` reports the same each time a connection is made. Nodes that do not answer within
+    /// a second are left out.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Runtime`] outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Nothing changes on the nodes.
+    pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
+        self.core.attend_caller()?;
+        let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
+        let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
+            let named = move |warning| HealthWarning { node: node.to_string(), warning };
+            answer.unwrap_or_default().into_iter().map(named)
+        });
+        Ok(told.collect())
+    }
+}
+
+/// What each node says about a lock, and what a majority says: the result of [`Redsync::inspect`].
 #[derive(Clone, Debug)]
 pub struct Inspection {
     quorum: Quorum,
@@ -34,7 +94,7 @@ pub struct NodeReport {
     /// How long the node has certainly remembered every lease that it granted.
     pub uptime: Uptime,
     /// The longest expiry of any client, if there is such a limit.
-    pub(crate) max_expiry: Option<Expiry>,
+    max_expiry: Option<Expiry>,
 }
 
 impl NodeReport {
@@ -104,10 +164,6 @@ impl LockState {
 }
 
 impl Inspection {
-    pub(crate) fn new(quorum: Quorum, nodes: Vec<NodeReport>) -> Self {
-        Self { quorum, nodes }
-    }
-
     /// What each node says, in the order of the nodes.
     pub fn nodes(&self) -> &[NodeReport] {
         &self.nodes
@@ -209,7 +265,7 @@ mod tests {
                 max_expiry: None,
             }
         });
-        Inspection::new(Quorum::of(answers.len()).unwrap(), nodes.collect()).state()
+        Inspection { quorum: Quorum::of(answers.len()).unwrap(), nodes: nodes.collect() }.state()
     }
 
     #[test]

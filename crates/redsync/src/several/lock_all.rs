@@ -12,12 +12,13 @@ use crate::lock::fenced::MaybeFence;
 use crate::lock::mutex::{Acquiring, Mutex, wait_and_lock};
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, InvalidOption};
+use crate::redsync::Redsync;
 use crate::settings::Settings;
 use crate::several::call::Call;
 use crate::several::guards::{Guards, together};
 use crate::wait::Patience;
 
-/// Several locks by name, to acquire all or none: what [`Redsync::lock_all`](crate::Redsync::lock_all) returns.
+/// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
 ///
 /// It holds nothing, as a [`Mutex`]. The options have the same names and apply to each lock. `max_hold` begins when the caller has all
 /// locks. `on_lost` is called once, for the first lock that is lost.
@@ -33,13 +34,34 @@ pub struct LockAll<F = ()> {
 
 option_methods!([F] LockAll<F>, options);
 
-impl LockAll {
-    pub(crate) fn new(mut mutexes: Vec<Mutex>) -> Self {
+impl Redsync {
+    /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex); their order does not matter.
+    ///
+    /// Use it for work that touches several things, such as a transfer between two accounts. If you acquire the locks one by one
+    /// instead, two callers with different orders wait for each other for ever. All who want several of these locks must use
+    /// `lock_all`.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guards = redsync.lock_all(["account:7", "account:3"]).lock().await?;
+    /// guards.run(async { /* … the transfer … */ }).await?;
+    /// guards.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// This asks no node. No names, or a wrong one, are an error when the locks are first used.
+    pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
+        let mut mutexes: Vec<Mutex> = names.into_iter().map(|name| self.mutex(name)).collect();
         mutexes.sort_by(|a, b| a.name().cmp(b.name()));
         mutexes.dedup_by(|a, b| a.name() == b.name());
-        Self { mutexes, options: LockOptions::new(), caller: None, fence: PhantomData }
+        LockAll { mutexes, options: LockOptions::new(), caller: None, fence: PhantomData }
     }
+}
 
+impl LockAll {
     /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be compared.
     ///
     /// ```
@@ -133,7 +155,7 @@ impl InOrder {
             return Err(InvalidOption::new("names", "there are none").into());
         };
         let mut options = locks.options.clone();
-        let call = Call::begin(&first.waiters, locks.caller, &mut options)?;
+        let call = Call::begin(&first.redsync.waiters, locks.caller, &mut options)?;
         let settings: Result<Vec<_>, _> =
             locks.mutexes.iter().map(|mutex| mutex.checked(options.clone())).collect();
         let wanted = settings?.into_iter().map(|mut settings| {

@@ -125,7 +125,7 @@ impl Once {
     ///
     /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
-        let came = self.mutex.core.clock.now();
+        let came = self.mutex.redsync.core.clock.now();
         // A caller that comes after the work need not wait for the lock. If the nodes do not tell yet, they may do so below.
         let came_in = match self.scheduled().await {
             Ok(None) => return Ok(None),
@@ -168,7 +168,7 @@ impl Once {
             let _ = guard.unlock().await;
             return Ok(None);
         };
-        let began = self.mutex.core.clock.now();
+        let began = self.mutex.redsync.core.clock.now();
         if self.at_most_once {
             marks.write(began).await?;
         }

@@ -59,7 +59,6 @@ use crate::several::guards::Guards;
 /// **The name.** A caller that waits holds the lock of the semaphore's name. Do not use that name for a [`Mutex`].
 #[derive(Clone, Debug)]
 pub struct Semaphore<F = ()> {
-    redsync: Redsync,
     /// The lock of the semaphore's own name, with the options for its slots.
     pub(crate) mutex: Mutex<F>,
     slots: u32,
@@ -75,7 +74,7 @@ impl Redsync {
     ///
     /// This asks no node. A wrong name or number is an error when a permit is first acquired.
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
-        Semaphore { redsync: self.clone(), mutex: self.mutex(name), slots, caller: None }
+        Semaphore { mutex: self.mutex(name), slots, caller: None }
     }
 }
 
@@ -85,8 +84,8 @@ impl Semaphore {
     /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about each other. So a resource must compare them
     /// for each slot, by the pair of [slot](Permit::slot) and fence. It can then reject a late write of a former holder of that slot.
     pub fn fenced(self) -> Semaphore<Fence> {
-        let Self { redsync, mutex, slots, caller } = self;
-        Semaphore { redsync, mutex: mutex.fenced(), slots, caller }
+        let Self { mutex, slots, caller } = self;
+        Semaphore { mutex: mutex.fenced(), slots, caller }
     }
 }
 
@@ -164,9 +163,7 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     fn call(&self, permits: u32) -> Result<Collecting, Error> {
-        let checked = |options| self.mutex.checked(options);
-        let options = self.mutex.options.clone();
-        Collecting::begin(&self.redsync, self.caller, (self.slots, permits), options, checked)
+        Collecting::begin(&self.mutex, self.caller, self.slots, permits)
     }
 }
 

@@ -52,7 +52,7 @@ impl Marks {
         runs_if_unknown: Option<bool>,
     ) -> Result<Self, Error> {
         let period = Period::new(period)?;
-        let core = Arc::clone(&mutex.core);
+        let core = Arc::clone(&mutex.redsync.core);
         let settings = mutex.clone().renew(false).settings()?;
         // A mark has no fence, so it needs no ticket.
         let config =

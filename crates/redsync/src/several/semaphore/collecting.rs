@@ -15,13 +15,13 @@ use super::mark::Mark;
 use crate::error::{Error, ErrorKind, Operation};
 use crate::leases::Core;
 use crate::lock::caller::Caller;
+use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
-use crate::lock::mutex::{Acquiring, at_the_limit};
+use crate::lock::mutex::{Acquiring, Mutex, at_the_limit};
 use crate::lock::waiting::wait_in_queue;
 use crate::look::inspection::LockState;
 use crate::options::LockOptions;
 use crate::protocol::{Instant, InvalidOption, LockName, Slots};
-use crate::redsync::Redsync;
 use crate::settings::Settings;
 use crate::several::call::Call;
 use crate::several::guards::{Guards, together};
@@ -40,21 +40,21 @@ pub(super) struct Collecting {
 }
 
 impl Collecting {
-    /// A call for `permits` of `slots`. `checked` makes settings for the semaphore's name from options.
+    /// A call for `permits` of `slots`. `mutex` has the semaphore's name and options.
     pub(super) fn begin(
-        redsync: &Redsync,
+        mutex: &Mutex<impl MaybeFence>,
         caller: Option<Caller>,
-        (slots, permits): (u32, u32),
-        mut options: LockOptions,
-        checked: impl Fn(LockOptions) -> Result<Settings, Error>,
+        slots: u32,
+        permits: u32,
     ) -> Result<Self, Error> {
         let slots = Slots::new(slots)?;
         if !(1..=slots.number()).contains(&permits) {
             let reason = format!("{permits} is not between 1 and the number of slots, {}", slots.number());
             return Err(InvalidOption::new("permits", reason).into());
         }
-        let call = Call::begin(&redsync.waiters, caller, &mut options)?;
-        let mut slot = checked(options.clone())?;
+        let mut options = mutex.options.clone();
+        let call = Call::begin(&mutex.redsync.waiters, caller, &mut options)?;
+        let mut slot = mutex.checked(options.clone())?;
         // The door is held as long as it takes, and released at once. Who loses it starts again. So its lease may be short, and
         // then a crashed caller keeps the others out for no longer than that.
         let is_short = slot.expiry() <= DOOR;
@@ -72,7 +72,7 @@ impl Collecting {
             lock_delay: None,
             ..options
         };
-        let mut door = checked(door)?;
+        let mut door = mutex.checked(door)?;
         (door.is_fenced, door.outage) = (false, slot.expiry());
         let mark = Mark::of(&slot, slots)?;
         slot.beside = Some(mark.claim());
