@@ -3,6 +3,8 @@
 //! One thread runs the connections and the background work. A call sends its request to that thread and waits. Calls work
 //! anywhere. Inside an async runtime, they block the thread that calls them.
 //!
+//! A method has the errors of the async one that it links to. It fails with [`Error::Runtime`] if that thread has ended, or calls it.
+//!
 //! ```
 //! use redsync::blocking::Redsync;
 //!
@@ -96,29 +98,17 @@ impl Redsync {
     }
 
     /// Takes over a held lock; see [`redsync::Redsync::adopt`](crate::Redsync::adopt).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
         Mutex { mutex: self.redsync.mutex_of(lease), thread: Arc::clone(&self.thread) }.adopt(lease)
     }
 
     /// Looks at a lock without taking it; see [`redsync::Redsync::inspect`](crate::Redsync::inspect).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
         self.thread.wait_for(async move { redsync.inspect(name).await })
     }
 
     /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn list(&self, search: &Search) -> Result<Listing, Error> {
         let (redsync, search) = (self.redsync.clone(), search.clone());
         self.thread.wait_for(async move { redsync.list(&search).await })
@@ -139,20 +129,12 @@ impl Redsync {
 
     /// Reports nodes that are unfit to hold locks; see
     /// [`redsync::Redsync::health_warnings`](crate::Redsync::health_warnings).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Runtime`] if the thread has ended.
     pub fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
         let redsync = self.redsync.clone();
         self.thread.wait_for(async move { redsync.health_warnings().await })
     }
 
     /// Connects to the nodes and checks them; see [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn check_nodes(&self) -> Result<(), Error> {
         let redsync = self.redsync.clone();
         self.thread.wait_for(async move { redsync.check_nodes().await })
@@ -190,20 +172,12 @@ impl Mutex {
     }
 
     /// Asks a holder to release the lock; see [`redsync::Mutex::request_release`](crate::Mutex::request_release).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
         let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
         self.thread.wait_for(async move { mutex.request_release(&holder, &reason).await })
     }
 
     /// Takes the lock away from its holder; see [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
         let (mutex, holder) = (self.mutex.clone(), holder.clone());
         self.thread.wait_for(async move { mutex.force_unlock(&holder).await })
@@ -243,20 +217,12 @@ impl<F: MaybeFence> Mutex<F> {
     }
 
     /// Acquires the lock, and waits for it as the options say; see [`redsync::Mutex::lock`](crate::Mutex::lock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn lock(&self) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock().await })
     }
 
     /// Acquires the lock if it is free; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let mutex = self.mutex.clone();
         let guard = self.thread.wait_for(async move { mutex.try_lock().await })?;
@@ -267,30 +233,18 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// The thread of redsync polls `cancel`. The receiver of a `tokio::sync::oneshot` channel will do, while another thread has
     /// the sender.
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn lock_unless(&self, cancel: impl Future<Output = ()> + Send + 'static) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock_unless(cancel).await })
     }
 
     /// Takes over a held lock; see [`redsync::Mutex::adopt`](crate::Mutex::adopt).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
         let (mutex, lease) = (self.mutex.clone(), lease.clone());
         self.guard(async move { mutex.adopt(&lease).await })
     }
 
     /// Releases a lock by its lease; see [`redsync::Mutex::release`](crate::Mutex::release).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn release(&self, lease: &Lease) -> Result<(), Error> {
         let (mutex, lease) = (self.mutex.clone(), lease.clone());
         self.thread.wait_for(async move { mutex.release(&lease).await })
@@ -430,29 +384,17 @@ impl<F> Guard<F> {
     }
 
     /// Extends the lock by its expiry; see [`redsync::Guard::extend`](crate::Guard::extend).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn extend(&self) -> Result<(), Error> {
         self.extend_by(self.guard.leases().config.timing.expiry.as_duration())
     }
 
     /// Extends or shortens the lock to `expiry` from now on; see [`redsync::Guard::extend_by`](crate::Guard::extend_by).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
         let (leases, expiry) = (self.guard.leases(), Expiry::new(expiry)?);
         self.thread.wait_for(async move { leases.extend(expiry).await })
     }
 
     /// Releases the lock; see [`redsync::Guard::unlock`](crate::Guard::unlock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn unlock(self) -> Result<(), Error> {
         let Self { guard, thread } = self;
         thread.wait_for(guard.with_fence(()).unlock())

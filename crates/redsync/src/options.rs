@@ -1,10 +1,12 @@
 //! A lock's options, as the caller sets them.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::lock::lost::OnLost;
+use crate::error::Lost;
 use crate::node::Succession;
 use crate::wait::Wait;
 
@@ -53,6 +55,39 @@ pub struct LockOptions {
 pub(crate) struct TokenFn(pub(crate) Arc<dyn Fn() -> String + Send + Sync>);
 
 impl fmt::Debug for TokenFn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a function")
+    }
+}
+
+/// A function of the program that is called when a guard is lost.
+#[derive(Clone)]
+pub(crate) struct OnLost(Arc<dyn Fn(&Lost) + Send + Sync>);
+
+impl OnLost {
+    pub(crate) fn new(function: impl Fn(&Lost) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(function))
+    }
+
+    /// The same function for several guards: it is called once, and only for a loss after `is_complete` was set.
+    pub(crate) fn once_if(self, is_complete: Arc<AtomicBool>) -> Self {
+        Self::new(move |lost| {
+            if is_complete.swap(false, Ordering::Relaxed) {
+                self.call(lost);
+            }
+        })
+    }
+
+    /// Calls the function. If it panics, that is logged and changes nothing else.
+    pub(crate) fn call(&self, lost: &Lost) {
+        let called = catch_unwind(AssertUnwindSafe(|| (self.0)(lost)));
+        if called.is_err() {
+            tracing::error!(lock = %lost.name(), "the on_lost function panicked");
+        }
+    }
+}
+
+impl fmt::Debug for OnLost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a function")
     }
@@ -180,7 +215,7 @@ macro_rules! option_methods {
             /// **It must not block.** It runs in the background, and the functions of other guards wait for it.
             #[must_use]
             pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
-                self $(.$options)* .on_lost = Some($crate::lock::lost::OnLost::new(function));
+                self $(.$options)* .on_lost = Some($crate::options::OnLost::new(function));
                 self
             }
 

@@ -58,10 +58,6 @@ impl Election {
     }
 
     /// Waits until this candidate leads; see [`redsync::Election::campaign`](crate::Election::campaign).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn campaign(&self) -> Result<Leadership, Error> {
         let election = self.election.clone();
         let leadership = self.thread.wait_for(async move { election.campaign().await })?;
@@ -99,19 +95,11 @@ impl Leadership {
     }
 
     /// Runs `work` on this thread; see [`Guard::run`].
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard.run(work)
     }
 
     /// Ends the leadership; see [`redsync::Leadership::resign`](crate::Leadership::resign).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn resign(self) -> Result<(), Error> {
         self.guard.unlock()
     }
@@ -131,10 +119,6 @@ impl Observer {
     }
 
     /// Waits until the answer differs from the last one; see [`redsync::inspect::Observer::next`](crate::inspect::Observer::next).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     #[expect(clippy::should_implement_trait, reason = "it never ends, and its errors do not end it")]
     pub fn next(&mut self) -> Result<LeaderState, Error> {
         let mut observer = self.observer.clone();

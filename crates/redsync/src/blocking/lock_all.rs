@@ -12,7 +12,7 @@ use crate::lock::fenced::MaybeFence;
 use crate::lock::lease::Lease;
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, Instant};
-use crate::several::guards::{Guards as AsyncGuards, LostSignals, any, together};
+use crate::several::guards::{Guards as AsyncGuards, LostSignals, any, guards_methods, together};
 use crate::several::lock_all::LockAll as AsyncLockAll;
 
 impl Redsync {
@@ -59,10 +59,6 @@ impl<F: MaybeFence> LockAll<F> {
     }
 
     /// Acquires all locks, and waits for them as the options say; see [`redsync::LockAll::lock`](crate::LockAll::lock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn lock(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.lock().await })?;
@@ -70,10 +66,6 @@ impl<F: MaybeFence> LockAll<F> {
     }
 
     /// Acquires all locks if they are free; see [`redsync::LockAll::try_lock`](crate::LockAll::try_lock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn try_lock(&self) -> Result<Option<Guards<F>>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.try_lock().await })?;
@@ -101,41 +93,6 @@ impl<F> Guards<F> {
         Self { guards: guards.into_vec().into_iter().map(held).collect() }
     }
 
-    /// The guards of the single locks, in the order of their names.
-    pub fn iter(&self) -> std::slice::Iter<'_, Guard<F>> {
-        self.guards.iter()
-    }
-
-    /// The guard of the lock called `name`.
-    pub fn get(&self, name: impl AsRef<str>) -> Option<&Guard<F>> {
-        self.iter().find(|guard| guard.name().as_str() == name.as_ref())
-    }
-
-    /// The instant until which all locks are exclusive.
-    pub fn valid_until(&self) -> Instant {
-        self.iter().map(Guard::valid_until).min().unwrap_or_default()
-    }
-
-    /// True if all locks are exclusive now, by the local clock. No node is asked.
-    pub fn is_valid(&self) -> bool {
-        self.iter().all(Guard::is_valid)
-    }
-
-    /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is lost.
-    pub fn remaining(&self) -> Duration {
-        self.iter().map(Guard::remaining).min().unwrap_or_default()
-    }
-
-    /// A future that completes when one of the locks is no longer exclusive; see [`Guard::lost`].
-    pub fn lost(&self) -> LostSignals {
-        self.iter().map(Guard::lost).collect()
-    }
-
-    /// A future that completes when one of the guards is at risk; see [`Guard::at_risk`].
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
-        any(self.iter().map(Guard::at_risk).collect())
-    }
-
     /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns. A closure cannot be interrupted:
     /// see [`Guard::run`].
     ///
@@ -150,10 +107,6 @@ impl<F> Guards<F> {
     }
 
     /// Extends all locks at once by their expiry; see [`redsync::Guards::extend`](crate::Guards::extend).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn extend(&self) -> Result<(), Error> {
         self.lost().check()?;
         let Some(Guard { thread, .. }) = self.guards.first() else { return Ok(()) };
@@ -165,40 +118,11 @@ impl<F> Guards<F> {
     }
 
     /// Releases all locks at once; see [`redsync::Guards::unlock`](crate::Guards::unlock).
-    ///
-    /// # Errors
-    ///
-    /// As there.
-    pub fn unlock(mut self) -> Result<(), Error> {
+    pub fn unlock(self) -> Result<(), Error> {
         let Some(thread) = self.guards.first().map(|guard| Arc::clone(&guard.thread)) else { return Ok(()) };
-        let guards = std::mem::take(&mut self.guards).into_iter().map(|guard| guard.guard.with_fence(()));
+        let guards = self.into_vec().into_iter().map(|guard| guard.guard.with_fence(()));
         thread.wait_for(AsyncGuards::of(guards.collect()).unlock())
     }
-
-    /// Ends the guards without releasing the locks; see [`redsync::Guards::into_leases`](crate::Guards::into_leases).
-    pub fn into_leases(mut self) -> Vec<Lease> {
-        std::mem::take(&mut self.guards).into_iter().map(Guard::into_lease).collect()
-    }
 }
 
-impl<'a, F> IntoIterator for &'a Guards<F> {
-    type Item = &'a Guard<F>;
-    type IntoIter = std::slice::Iter<'a, Guard<F>>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
-/// Releases the last name first, as all releases of several locks.
-impl<F> Drop for Guards<F> {
-    fn drop(&mut self) {
-        while self.guards.pop().is_some() {}
-    }
-}
-
-impl<F> fmt::Debug for Guards<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self).finish()
-    }
-}
+guards_methods!();

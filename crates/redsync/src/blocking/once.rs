@@ -54,10 +54,6 @@ impl Once {
     }
 
     /// Waits for the caller's turn; see [`redsync::Once::begin`](crate::Once::begin).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn begin(&self) -> Result<Option<Turn>, Error> {
         let once = self.once.clone();
         let turn = self.thread.wait_for(async move { once.begin().await })?;
@@ -68,20 +64,12 @@ impl Once {
     }
 
     /// True if the job has run, and is not due again; see [`redsync::Once::is_done`](crate::Once::is_done).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn is_done(&self) -> Result<bool, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.is_done().await })
     }
 
     /// Returns the run because of which the job is not due now; see [`redsync::Once::last_run`](crate::Once::last_run).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn last_run(&self) -> Result<Option<LastRun>, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.last_run().await })
@@ -108,19 +96,11 @@ impl Turn {
     }
 
     /// Runs `work` on this thread; see [`Guard::run`].
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard.run(work)
     }
 
     /// Records that the job has run, and releases the lock; see [`redsync::Turn::finish`](crate::Turn::finish).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn finish(self) -> Result<(), Error> {
         let Self { guard, record } = self;
         guard.thread.wait_for(async move { record.write().await })?;

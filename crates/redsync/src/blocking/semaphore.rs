@@ -53,19 +53,11 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     /// Waits for a permit; see [`redsync::Semaphore::acquire`](crate::Semaphore::acquire).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn acquire(&self) -> Result<Permit<F>, Error> {
         self.acquire_many(1)
     }
 
     /// Waits for `permits` permits, all or none; see [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.acquire_many(permits).await })?;
@@ -73,20 +65,12 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     /// Acquires a permit if a slot is free; see [`redsync::Semaphore::try_acquire`](crate::Semaphore::try_acquire).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
         self.try_acquire_many(1)
     }
 
     /// Acquires `permits` permits if so many slots are free; see
     /// [`redsync::Semaphore::try_acquire_many`](crate::Semaphore::try_acquire_many).
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit<F>>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
@@ -123,10 +107,6 @@ impl<F> Permit<F> {
     }
 
     /// Runs `work` on this thread if the permit is valid, and checks again when `work` returns; see [`Guards::run`].
-    ///
-    /// # Errors
-    ///
-    /// As there.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.guards.run(work)
     }

@@ -8,13 +8,14 @@
 //! | `mod` | the set: answers to a request for the lock, and whether the client holds it |
 //! | `places` | waiting in the nodes' queues, and the grants that nodes push |
 //! | `extend`, `fencing`, `release` | requests to all nodes |
-//! | `renewal` | renewal and loss of a guard |
+//! | `renewal`, `signals` | renewal and loss of a guard, and who hears of it |
 
 mod extend;
 mod fencing;
 mod places;
 mod release;
 mod renewal;
+mod signals;
 
 use std::fmt;
 use std::ops::Range;
@@ -23,12 +24,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub(crate) use self::release::Closing;
+use self::signals::Signals;
 use crate::background::{Deadline, Keeper, Leaving, TaskTracker, Tickets};
 use crate::clock::Clock;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::lock::caller::Caller;
-use crate::lock::lost::Signals;
 use crate::node::identities::Identities;
 use crate::node::{ClientId, Node, Uptime};
 use crate::protocol::course::{Course, Step};

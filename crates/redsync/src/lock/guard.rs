@@ -1,10 +1,9 @@
 //! A held lock.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -16,7 +15,7 @@ use crate::events;
 use crate::leases::{Closing, LeaseSet, Standing};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::lease::Lease;
-use crate::lock::lost::{LostSignal, at_risk};
+use crate::lock::lost::{LostSignal, at_risk, unless_lost};
 use crate::look::release_request::{ReleaseRequest, release_requested};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 
@@ -222,21 +221,7 @@ impl<F> Guard<F> {
     ///
     /// Dropping the future drops `work`. The guard stays valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let mut work = pin!(work);
-        let mut lost = pin!(self.lost());
-        poll_fn(|context| {
-            // SAFETY RULE (protocol §8): the clock first, and the work only after it.
-            if let Poll::Ready(lost) = lost.as_mut().poll(context) {
-                return Poll::Ready(Err(lost));
-            }
-            match work.as_mut().poll(context) {
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(output) if self.is_valid() => Poll::Ready(Ok(output)),
-                // The work completed, but only after the lock had ended.
-                Poll::Ready(_) => Poll::Ready(Err(self.leases.lost())),
-            }
-        })
-        .await
+        unless_lost(self.lost(), LostSignal::check, pin!(work)).await
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {

@@ -1,97 +1,145 @@
-//! The loss of a lock, and how callers wait for it.
-
-mod at_risk;
-mod signal;
+//! Waiting for the loss of a guard, and for the warning before it.
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Waker;
+use std::task::{Context, Poll};
 
-pub(crate) use self::at_risk::at_risk;
-pub use self::signal::LostSignal;
+use crate::clock::Sleep;
 use crate::error::Lost;
+use crate::leases::{LeaseSet, Standing};
+use crate::protocol::Instant;
 use crate::sync::Mutex;
 
-/// The tasks that wait for one guard's loss.
-#[derive(Debug, Default)]
-pub(crate) struct Signals(Mutex<Wakers>);
-
-#[derive(Debug, Default)]
-struct Wakers {
-    last_place: u64,
-    wakers: Vec<(u64, Waker)>,
+/// Completes when its guard is no longer exclusive. [`Guard::lost`](crate::Guard::lost) returns it.
+///
+/// It completes when the guard is lost. The local clock decides that, so a server that hangs does not delay it. It also completes
+/// when the guard is released or handed on, because work under the guard must stop then too; see [`Lost::was_released`].
+///
+/// It can be cloned, sent to other tasks, and awaited in any runtime. It does not keep the lock: dropping the guard releases
+/// the lock.
+///
+/// # Cancel safety
+///
+/// May be dropped at any point.
+#[must_use = "a future does nothing unless it is awaited"]
+pub struct LostSignal {
+    leases: Arc<LeaseSet>,
+    place: Option<u64>,
+    /// A timer of its own, and when it ends. So the signal is on time even if the keeper has stalled with its runtime.
+    sleeping: Mutex<Option<(Instant, Sleep)>>,
 }
 
-impl Signals {
-    /// Wakes all tasks. Those that still wait listen again.
-    pub(crate) fn wake(&self) {
-        let wakers = std::mem::take(&mut self.0.lock().wakers);
-        for (_, waker) in wakers {
-            // A waker that panics must not keep the other tasks asleep.
-            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
-        }
+impl LostSignal {
+    pub(crate) const fn new(leases: Arc<LeaseSet>) -> Self {
+        Self { leases, place: None, sleeping: Mutex::new(None) }
     }
 
-    fn listen(&self, place: Option<u64>, waker: &Waker) -> u64 {
-        let mut listeners = self.0.lock();
-        let place = place.unwrap_or_else(|| {
-            listeners.last_place += 1;
-            listeners.last_place
-        });
-        let former = match listeners.wakers.iter_mut().find(|(other, _)| *other == place) {
-            Some((_, present)) if present.will_wake(waker) => None,
-            Some((_, present)) => Some(std::mem::replace(present, waker.clone())),
-            None => {
-                listeners.wakers.push((place, waker.clone()));
-                None
-            }
-        };
-        drop(listeners);
-        // Outside the lock, because dropping a waker may drop a task that listens here too.
-        drop(former);
-        place
+    /// True if the guard is exclusive now. No node is asked.
+    pub fn is_valid(&self) -> bool {
+        self.leases.standing() == Standing::Held
     }
 
-    fn forget(&self, place: u64) {
-        let mut listeners = self.0.lock();
-        let at = listeners.wakers.iter().position(|(other, _)| *other == place);
-        let waker = at.map(|at| listeners.wakers.swap_remove(at));
-        drop(listeners);
-        drop(waker);
-    }
-}
-
-/// A function of the program that is called when a guard is lost.
-#[derive(Clone)]
-pub(crate) struct OnLost(Arc<dyn Fn(&Lost) + Send + Sync>);
-
-impl OnLost {
-    pub(crate) fn new(function: impl Fn(&Lost) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(function))
-    }
-
-    /// The same function for several guards: it is called once, and only for a loss after `is_complete` was set.
-    pub(crate) fn once_if(self, is_complete: Arc<AtomicBool>) -> Self {
-        Self::new(move |lost| {
-            if is_complete.swap(false, Ordering::Relaxed) {
-                self.call(lost);
-            }
-        })
-    }
-
-    /// Calls the function. If it panics, that is logged and changes nothing else.
-    pub(crate) fn call(&self, lost: &Lost) {
-        let called = catch_unwind(AssertUnwindSafe(|| (self.0)(lost)));
-        if called.is_err() {
-            tracing::error!(lock = %lost.name(), "the on_lost function panicked");
+    /// As [`is_valid`](LostSignal::is_valid), for use with `?` before a step that must not happen twice.
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] when the guard is no longer exclusive.
+    pub fn check(&self) -> Result<(), Lost> {
+        match self.is_valid() {
+            true => Ok(()),
+            false => Err(self.leases.lost()),
         }
     }
 }
 
-impl fmt::Debug for OnLost {
+impl Future for LostSignal {
+    type Output = Lost;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Lost> {
+        let signal = self.get_mut();
+        // Listens before it checks the guard, so that it does not miss a loss in between.
+        signal.place = Some(signal.leases.signals.listen(signal.place, context.waker()));
+        // If the keeper's runtime has ended or stalled, the guard is renewed in the present runtime from here on.
+        let clock = &signal.leases.core.clock;
+        signal.leases.core.attend(clock.now());
+        let mut sleeping = signal.sleeping.lock();
+        while signal.leases.standing() == Standing::Held {
+            let look = signal.leases.next_look(clock.now());
+            // If the deadline is now later, the old timer is kept, and the deadline checked when it ends.
+            sleeping.take_if(|(until, _)| *until > look);
+            let (_, sleep) = sleeping.get_or_insert_with(|| (look, clock.sleep_until(look)));
+            if sleep.as_mut().poll(context).is_pending() {
+                return Poll::Pending;
+            }
+            *sleeping = None;
+            signal.leases.core.attend(clock.now());
+        }
+        *sleeping = None;
+        Poll::Ready(signal.leases.lost())
+    }
+}
+
+impl Clone for LostSignal {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.leases))
+    }
+}
+
+impl Drop for LostSignal {
+    fn drop(&mut self) {
+        if let Some(place) = self.place {
+            self.leases.signals.forget(place);
+        }
+    }
+}
+
+impl fmt::Debug for LostSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a function")
+        f.debug_struct("LostSignal").field("is_valid", &self.is_valid()).finish_non_exhaustive()
     }
+}
+
+/// Runs `work` until `lost` completes. `check` returns the same loss at once.
+///
+/// SAFETY RULE (protocol §8): the clock first, and the work only after it. Work that completes after the loss is lost, too.
+pub(crate) fn unless_lost<L: Future<Output = Lost> + Unpin, W: Future>(
+    mut lost: L,
+    check: impl Fn(&L) -> Result<(), Lost>,
+    mut work: Pin<&mut W>,
+) -> impl Future<Output = Result<W::Output, Lost>> {
+    poll_fn(move |context| match Pin::new(&mut lost).poll(context) {
+        Poll::Ready(lost) => Poll::Ready(Err(lost)),
+        Poll::Pending => work.as_mut().poll(context).map(|output| check(&lost).map(|()| output)),
+    })
+}
+
+/// Completes when the guard is at risk, and at the latest at its end.
+pub(crate) async fn at_risk(leases: Arc<LeaseSet>) {
+    let clock = Arc::clone(&leases.core.clock);
+    let mut lost = LostSignal::new(Arc::clone(&leases));
+    let mut timer: Option<(Instant, Sleep)> = None;
+    poll_fn(move |context| {
+        // Listens before it looks at the plan, so that it does not miss a renewal that fails in between.
+        if Pin::new(&mut lost).poll(context).is_ready() {
+            return Poll::Ready(());
+        }
+        loop {
+            // While the guard is renewed as planned, the signal wakes this task.
+            let Some(from) = leases.at_risk_from() else { return Poll::Pending };
+            if from <= clock.now() {
+                return Poll::Ready(());
+            }
+            let (_, sleep) = match &mut timer {
+                Some(timer) if timer.0 == from => timer,
+                timer => timer.insert((from, clock.sleep_until(from))),
+            };
+            if sleep.as_mut().poll(context).is_pending() {
+                return Poll::Pending;
+            }
+            timer = None;
+        }
+    })
+    .await;
 }

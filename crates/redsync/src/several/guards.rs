@@ -14,7 +14,7 @@ use crate::lock::caller::Caller;
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
-use crate::lock::lost::LostSignal;
+use crate::lock::lost::{LostSignal, unless_lost};
 use crate::look::release_request::ReleaseRequest;
 use crate::protocol::{Fence, Instant};
 
@@ -91,45 +91,6 @@ impl<F> Guards<F> {
         Self { guards }
     }
 
-    pub(crate) fn into_vec(mut self) -> Vec<Guard<F>> {
-        std::mem::take(&mut self.guards)
-    }
-
-    /// The guards of the single locks, in the order of their names.
-    pub fn iter(&self) -> std::slice::Iter<'_, Guard<F>> {
-        self.guards.iter()
-    }
-
-    /// The guard of the lock called `name`.
-    pub fn get(&self, name: impl AsRef<str>) -> Option<&Guard<F>> {
-        self.iter().find(|guard| guard.name().as_str() == name.as_ref())
-    }
-
-    /// The instant until which all locks are exclusive: the earliest end of any of them. See [`Guard::valid_until`].
-    pub fn valid_until(&self) -> Instant {
-        self.iter().map(Guard::valid_until).min().unwrap_or_default()
-    }
-
-    /// True if all locks are exclusive now. It compares the local clock and asks no node. Once false, it stays false.
-    pub fn is_valid(&self) -> bool {
-        self.iter().all(Guard::is_valid)
-    }
-
-    /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is lost.
-    pub fn remaining(&self) -> Duration {
-        self.iter().map(Guard::remaining).min().unwrap_or_default()
-    }
-
-    /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`] says which. See [`Guard::lost`].
-    pub fn lost(&self) -> LostSignals {
-        self.iter().map(Guard::lost).collect()
-    }
-
-    /// A future that completes when one of the guards is at risk. See [`Guard::at_risk`].
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
-        any(self.iter().map(Guard::at_risk).collect())
-    }
-
     /// A future that completes when somebody asks to release one of the locks. See [`Guard::release_requested`].
     pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
         any(self.iter().map(Guard::release_requested).collect())
@@ -145,16 +106,7 @@ impl<F> Guards<F> {
     ///
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let mut work = pin!(work);
-        let mut lost = self.lost();
-        poll_fn(|context| {
-            // SAFETY RULE (protocol §8): the clock first, and the work only after it.
-            if let Poll::Ready(lost) = Pin::new(&mut lost).poll(context) {
-                return Poll::Ready(Err(lost));
-            }
-            work.as_mut().poll(context).map(|output| lost.check().map(|()| output))
-        })
-        .await
+        unless_lost(self.lost(), LostSignals::check, pin!(work)).await
     }
 
     /// Extends all locks at once: they last for their expiry from now on. See [`Guard::extend`].
@@ -184,11 +136,6 @@ impl<F> Guards<F> {
         let released = together(self.into_vec().into_iter().rev().map(Guard::unlock)).await;
         released.into_iter().rev().collect()
     }
-
-    /// Ends the guards without releasing the locks, and returns their leases in the order of the names. See [`Guard::into_lease`].
-    pub fn into_leases(self) -> Vec<Lease> {
-        self.into_vec().into_iter().map(Guard::into_lease).collect()
-    }
 }
 
 /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the fences.
@@ -205,27 +152,85 @@ impl<F> From<Guard<F>> for Guards<F> {
     }
 }
 
-impl<'a, F> IntoIterator for &'a Guards<F> {
-    type Item = &'a Guard<F>;
-    type IntoIter = std::slice::Iter<'a, Guard<F>>;
+/// What async and blocking `Guards` have in common. It uses the names of the module that calls it.
+macro_rules! guards_methods {
+    () => {
+        impl<F> Guards<F> {
+            pub(crate) fn into_vec(mut self) -> Vec<Guard<F>> {
+                std::mem::take(&mut self.guards)
+            }
 
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
+            /// The guards of the single locks, in the order of their names.
+            pub fn iter(&self) -> std::slice::Iter<'_, Guard<F>> {
+                self.guards.iter()
+            }
+
+            /// The guard of the lock called `name`.
+            pub fn get(&self, name: impl AsRef<str>) -> Option<&Guard<F>> {
+                self.iter().find(|guard| guard.name().as_str() == name.as_ref())
+            }
+
+            /// The instant until which all locks are exclusive: the earliest end of any of them. See
+            /// [`Guard::valid_until`].
+            pub fn valid_until(&self) -> Instant {
+                self.iter().map(Guard::valid_until).min().unwrap_or_default()
+            }
+
+            /// True if all locks are exclusive now. It compares the local clock and asks no node. Once false, it stays false.
+            pub fn is_valid(&self) -> bool {
+                self.iter().all(Guard::is_valid)
+            }
+
+            /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is lost.
+            pub fn remaining(&self) -> Duration {
+                self.iter().map(Guard::remaining).min().unwrap_or_default()
+            }
+
+            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`] says which. See [`Guard::lost`].
+            pub fn lost(&self) -> LostSignals {
+                self.iter().map(Guard::lost).collect()
+            }
+
+            /// A future that completes when one of the guards is at risk. See [`Guard::at_risk`].
+            pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
+                any(self.iter().map(Guard::at_risk).collect())
+            }
+
+            /// Ends the guards without releasing the locks, and returns their leases in the order of the names. See
+            /// [`Guard::into_lease`].
+            pub fn into_leases(self) -> Vec<Lease> {
+                self.into_vec().into_iter().map(Guard::into_lease).collect()
+            }
+        }
+
+        impl<'a, F> IntoIterator for &'a Guards<F> {
+            type Item = &'a Guard<F>;
+            type IntoIter = std::slice::Iter<'a, Guard<F>>;
+
+            fn into_iter(self) -> Self::IntoIter {
+                self.iter()
+            }
+        }
+
+        /// Releases the last name first, as all releases here. Who gets an early name then finds the later ones free.
+        impl<F> Drop for Guards<F> {
+            fn drop(&mut self) {
+                while self.guards.pop().is_some() {}
+            }
+        }
+
+        impl<F> fmt::Debug for Guards<F> {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_list().entries(self).finish()
+            }
+        }
+    };
 }
 
-/// Releases the last name first, as all releases here. Who gets an early name then finds the later ones free.
-impl<F> Drop for Guards<F> {
-    fn drop(&mut self) {
-        while self.guards.pop().is_some() {}
-    }
-}
+#[cfg(feature = "blocking")]
+pub(crate) use guards_methods;
 
-impl<F> fmt::Debug for Guards<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self).finish()
-    }
-}
+guards_methods!();
 
 /// Completes when one of several guards is no longer exclusive, and says which. [`Guards::lost`] returns it.
 ///
