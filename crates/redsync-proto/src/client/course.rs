@@ -2,6 +2,8 @@
 //!
 //! The client passes each answer to its [`Leases`], and then asks its [`Course`] for the next [`Step`]. The library and the model both do.
 
+use core::time::Duration;
+
 use crate::client::leases::{Leases, NextMove, Standing};
 use crate::{Fence, Fenced, Instant, Quorum, Verdict};
 
@@ -129,3 +131,54 @@ impl Course {
         }
     }
 }
+
+/// How long a waiter pauses between its tokens, and when it draws no more.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setbacks {
+    /// Since when locks have expired on arrival, or got no fence.
+    since: Option<Instant>,
+    /// The last pause for nodes that did not agree on a fence.
+    pause: Duration,
+    /// How many such series a real wait has ended.
+    fresh_starts: u32,
+}
+
+impl Setbacks {
+    /// Returns the pause after the `setback` of token number `tries`. `None` if the caller's time is up at `end`, or if tries have failed
+    /// for longer than the `expiry`.
+    pub fn pause_after(
+        &mut self,
+        setback: Setback,
+        tries: u32,
+        expiry: Duration,
+        end: Option<Instant>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let pause = tries
+            .checked_sub(QUICK_TRIES)
+            .map_or(Duration::ZERO, |many| (PAUSE_LEAST * (1 << many.min(10))).min(PAUSE_MOST));
+        match setback {
+            Setback::LostYield => Some(pause),
+            _ if end.is_some_and(|end| end <= now) => None,
+            _ if now.saturating_since(*self.since.get_or_insert(now)) > expiry => None,
+            Setback::Expired => Some(pause),
+            // The nodes may disagree for a while.
+            Setback::Refused | Setback::Uncounted | Setback::Diverged => {
+                self.pause = (self.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST);
+                Some(pause + self.pause)
+            }
+        }
+    }
+
+    /// Records that the client has waited in the queue for `time`. A real wait ends a series of failures, up to three times.
+    pub fn has_waited(&mut self, time: Duration, expiry: Duration) {
+        if time > expiry.max(Duration::from_secs(1)) && self.since.is_some() && self.fresh_starts < 3 {
+            *self = Self { fresh_starts: self.fresh_starts + 1, ..Self::default() };
+        }
+    }
+}
+
+/// How many tokens the client draws without a pause.
+const QUICK_TRIES: u32 = 16;
+const PAUSE_LEAST: Duration = Duration::from_millis(2);
+const PAUSE_MOST: Duration = Duration::from_millis(250);

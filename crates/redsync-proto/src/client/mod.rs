@@ -5,4 +5,5 @@ pub mod leases;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
 pub(crate) mod retry;
+pub mod timetable;
 pub(crate) mod validity;

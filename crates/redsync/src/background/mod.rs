@@ -11,7 +11,6 @@ mod waiters;
 
 pub(crate) use self::keeper::{Deadline, Due, KEEPER_PATIENCE, Keeper, Kept, Untold};
 pub(crate) use self::leaving::Leaving;
-pub(crate) use self::queue::Waiter;
 pub(crate) use self::tasks::TaskTracker;
 pub(crate) use self::tickets::Tickets;
 pub(crate) use self::waiters::Waiters;

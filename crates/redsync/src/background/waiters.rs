@@ -96,7 +96,7 @@ impl Waiters {
             handed_on.push_back(token.clone());
         }
         if let Some(queue) = self.queue(name) {
-            queue.forget(token);
+            queue.forget(token, self.core.clock.now());
             if queue.is_deserted() && !queue.is_attended() {
                 self.close(name);
             }

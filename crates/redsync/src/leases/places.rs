@@ -19,9 +19,9 @@ impl LeaseSet {
     }
 
     /// Registers a request to `nodes` to queue the token, or to renew its place.
-    pub(crate) fn enter(&self, nodes: &[usize]) -> (RequestNumber, Instant) {
+    pub(crate) fn enter(&self, nodes: &[usize]) -> RequestNumber {
         let sent = self.core.clock.now();
-        (self.state.lock().enter(nodes, self.config.term(), sent), sent)
+        self.state.lock().enter(nodes, self.config.term(), sent)
     }
 
     /// The place at `ticket` that request `number` asks for.

@@ -1,20 +1,16 @@
 //! One caller's wait for a lock, from the first request until the caller holds the lock.
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use crate::background::{Waiter, Waiters};
+use crate::background::Waiters;
 use crate::clock::until;
 use crate::error::Error;
 use crate::events;
-use crate::leases::{LeaseSet, RequestNumber};
 use crate::lock::attempt::{Attempt, Failed};
 use crate::lock::caller::Caller;
 use crate::lock::guard::Guard;
-use crate::protocol::course::{Setback, Step};
+use crate::protocol::course::{Setbacks, Step};
 use crate::protocol::{Instant, Ticket};
 use crate::settings::Settings;
 
@@ -33,7 +29,7 @@ pub(crate) async fn wait_in_queue(
     let (core, has_asked) = (&waiters.core, ticket.is_some());
     let ticket = ticket.unwrap_or_else(|| core.tickets.draw(&core.clock, began));
     let mut wait =
-        QueuedCall { waiters, settings, ticket, began, end, failures: Failures::default(), has_told: false };
+        QueuedCall { waiters, settings, ticket, began, end, setbacks: Setbacks::default(), has_told: false };
     let mut is_ticket_new = !has_asked;
     loop {
         *tries = tries.saturating_add(1);
@@ -55,10 +51,13 @@ pub(crate) async fn wait_in_queue(
             Step::Enter => Box::pin(wait.in_queue(attempt)).await,
             step => attempt.finish(step).await,
         };
-        let pause = match finished {
+        let (error, setback) = match finished {
             Ok(guard) => return Ok(guard),
-            Err(failed) => wait.pause_after(failed, *tries)?,
+            Err(failed) => failed,
         };
+        let pause_after =
+            |setback| wait.setbacks.pause_after(setback, *tries, settings.expiry(), end, core.clock.now());
+        let pause = setback.and_then(pause_after).ok_or(error)?;
         if !pause.is_zero() {
             core.clock.sleep_until(core.clock.now() + pause.min(core.time_until(end))).await;
         }
@@ -72,19 +71,9 @@ struct QueuedCall<'a> {
     ticket: Ticket,
     began: Instant,
     end: Option<Instant>,
-    failures: Failures,
+    setbacks: Setbacks,
     /// True if an event has said that the caller waits for restarted nodes.
     has_told: bool,
-}
-
-/// A series of locks that expired on arrival, or that got no fence.
-#[derive(Default)]
-struct Failures {
-    since: Option<Instant>,
-    /// The last pause for nodes that did not agree on a fence.
-    pause: Duration,
-    /// How many series a real wait has ended.
-    fresh_starts: u32,
 }
 
 impl QueuedCall<'_> {
@@ -118,15 +107,15 @@ impl QueuedCall<'_> {
             }
         }
         let mut may_wait_for_itself = self.end.is_none();
-        let mut first = FirstRequests::of(attempt.leases(), &waiter);
+        let mut first = waiter.first_requests();
         loop {
             let (now, step) = (core.clock.now(), attempt.step());
             if step != Step::Wait {
-                self.ticket = waiter.ticket().unwrap_or(self.ticket);
+                self.ticket = waiter.ticket();
                 if !matches!(step, Step::GiveUp(_)) {
                     waiter.acquired();
                 }
-                self.has_waited(now.saturating_since(joined));
+                self.setbacks.has_waited(now.saturating_since(joined), self.settings.expiry());
                 return Ok(step);
             }
             // Only once and after a while, because this looks at all guards.
@@ -158,103 +147,4 @@ impl QueuedCall<'_> {
             }
         }
     }
-
-    /// Returns the pause before the next token. Fails if the caller's time is up, or if tries have failed for longer than the expiry.
-    fn pause_after(&mut self, (error, setback): Failed, tries: u32) -> Result<Duration, Error> {
-        let (now, failures) = (self.waiters.core.clock.now(), &mut self.failures);
-        let pause = tries
-            .checked_sub(QUICK_TRIES)
-            .map_or(Duration::ZERO, |many| (PAUSE_LEAST * (1 << many.min(10))).min(PAUSE_MOST));
-        if setback == Some(Setback::LostYield) {
-            return Ok(pause);
-        }
-        let is_over = self.end.is_some_and(|end| end <= now)
-            || now.saturating_since(*failures.since.get_or_insert(now)) > self.settings.expiry();
-        match setback.filter(|_| !is_over) {
-            None => Err(error),
-            Some(Setback::Expired) => Ok(pause),
-            // The nodes may disagree for a while.
-            Some(_) => {
-                failures.pause = (failures.pause * 2).clamp(PAUSE_LEAST, PAUSE_MOST);
-                Ok(pause + failures.pause)
-            }
-        }
-    }
-
-    /// Forgets earlier failures after a real wait, [`FRESH_STARTS`] times.
-    fn has_waited(&mut self, time: Duration) {
-        let Failures { since, fresh_starts, .. } = self.failures;
-        if time > Duration::from_secs(1).max(self.settings.expiry())
-            && since.is_some()
-            && fresh_starts < FRESH_STARTS
-        {
-            self.failures = Failures { fresh_starts: fresh_starts + 1, ..Failures::default() };
-        }
-    }
-}
-
-const FRESH_STARTS: u32 = 3;
-
-/// How many tokens the client draws without a pause.
-const QUICK_TRIES: u32 = 16;
-const PAUSE_LEAST: Duration = Duration::from_millis(2);
-const PAUSE_MOST: Duration = Duration::from_millis(250);
-
-/// The caller's own requests for a place, one to each node that has not granted the lease. If some have no answer when this is
-/// dropped, a background task waits for them.
-struct FirstRequests {
-    leases: Arc<LeaseSet>,
-    number: RequestNumber,
-    asked: Vec<(usize, Asked)>,
-    were_sent: bool,
-}
-
-type Asked = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-impl FirstRequests {
-    fn of(leases: &Arc<LeaseSet>, waiter: &Waiter) -> Self {
-        let nodes = leases.missing();
-        let asked = leases.enter(&nodes);
-        let request =
-            |index: usize| -> (usize, Asked) { (index, Box::pin(waiter.first_request(index, asked))) };
-        let (number, _) = asked;
-        let asked = nodes.into_iter().map(request).collect();
-        Self { leases: Arc::clone(leases), number, asked, were_sent: false }
-    }
-
-    /// Completes when a node has answered. Never completes once all have.
-    async fn next(&mut self) {
-        self.were_sent = true;
-        one_answered(&mut self.asked).await;
-    }
-}
-
-impl Drop for FirstRequests {
-    fn drop(&mut self) {
-        let mut asked = std::mem::take(&mut self.asked);
-        if !self.were_sent {
-            asked.iter().for_each(|(index, _)| self.leases.not_applied(*index, self.number));
-            return;
-        }
-        if !asked.is_empty() {
-            let core = &self.leases.core;
-            let rest = async move {
-                while !asked.is_empty() {
-                    one_answered(&mut asked).await;
-                }
-            };
-            // If the client needs these answers for the fence, it handles them at once.
-            core.finish(self.leases.is_to_be_fenced(), rest);
-        }
-    }
-}
-
-/// Polls all requests until at least one completes, and removes those that did. Never completes if there are none.
-async fn one_answered(asked: &mut Vec<(usize, Asked)>) {
-    poll_fn(|context| {
-        let before = asked.len();
-        asked.retain_mut(|(_, asked)| asked.as_mut().poll(context).is_pending());
-        if asked.len() < before { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
 }

@@ -1,20 +1,9 @@
 //! The queue of one lock, as this process sees it: which of its callers wait, and what each node said of them.
 //!
-//! One task per lock, the [`driver`], renews the places of all local waiters, up to 256 in one request to each node. It yields the
-//! leases of minorities, and asks again when the holder's lease runs out. The listener handles pushed grants. It wakes the
-//! driver only if a new request is needed.
-//!
-//! | file | idea |
-//! |---|---|
-//! | `mod` | what follows from a node's answers and pushes |
-//! | `state` | who waits, and what is due when |
-//! | `request` | one request to one node |
-//! | `driver` | the task |
-//! | `waiter` | one caller's part in it |
+//! The protocol's [`Timetable`] says what is due when. One task per lock sends those requests, and passes the answers on to the
+//! timetable and to each waiter's leases. The listener does the same with pushes. It wakes the task only if a new request is needed.
 
-mod driver;
 mod request;
-mod state;
 mod waiter;
 
 use std::future::poll_fn;
@@ -22,64 +11,68 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use self::request::{Request, Returned};
-use self::state::{LINGER, State, Waiting};
+use tokio::runtime::Handle;
+
+use self::request::{Request, Returned, Waiting};
 pub(crate) use self::waiter::Waiter;
-use super::driver::Driver;
+use super::driver::{Driver, Work};
+use crate::clock::Clock;
 use crate::error::NodeError;
-use crate::events;
+use crate::events::{self, RequestKind};
 use crate::leases::{Core, NextMove, Push};
-use crate::node::{Entered, Grant, Placed, TimeLeft, Uptime};
+use crate::node::{Entered, Grant, Holder, Placed, Uptime};
+use crate::protocol::timetable::{CLOCK_MARGIN, LINGER, Timetable};
 use crate::protocol::{Instant, Ticket, Token};
 use crate::sync::Mutex;
 
 /// The callers of this process that wait for one lock.
 pub(super) struct Queue {
-    state: Mutex<State>,
+    timetable: Mutex<Timetable<Arc<Waiting>>>,
+    /// One for each node.
+    views: Mutex<Box<[View]>>,
     driver: Driver,
-    /// Called when the driver ends.
+    /// Called when the task ends.
     on_idle: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Queue {
     pub(super) fn new(nodes: usize, on_idle: impl Fn() + Send + Sync + 'static) -> Self {
-        let (state, driver) = (Mutex::new(State::new(nodes)), Driver::new(DRIVER_PATIENCE));
-        Self { state, driver, on_idle: Box::new(on_idle) }
+        Self {
+            timetable: Mutex::new(Timetable::new(nodes)),
+            views: Mutex::new((0..nodes).map(|_| View::default()).collect()),
+            driver: Driver::new(DRIVER_PATIENCE),
+            on_idle: Box::new(on_idle),
+        }
     }
 
     /// True if the queue knows no token any more.
     pub(super) fn is_deserted(&self) -> bool {
-        self.state.lock().waiters.is_empty()
+        self.timetable.lock().known().len() == 0
     }
 
-    /// True if a caller waits, or if a node queued one within the last [`LINGER`]. The next caller then asks for a place, not for a
-    /// lease.
     pub(super) fn is_contended(&self, now: Instant) -> bool {
-        let state = self.state.lock();
-        !state.order.is_empty() || now < state.queued_at + LINGER
+        self.timetable.lock().is_contended(now)
     }
 
     pub(super) fn is_attended(&self) -> bool {
         self.driver.has_task()
     }
 
-    pub(super) fn forget(&self, token: &Token) {
-        let gone = self.state.lock().waiters.remove(token);
-        // Drops the entry after unlocking the state, because this may be the last reference to the leases.
+    pub(super) fn forget(&self, token: &Token, now: Instant) {
+        let gone = self.timetable.lock().forget(token, now);
+        // Only after unlocking the timetable, because this may be the last reference to the leases.
         drop(gone);
     }
 
     pub(super) fn wake_all(&self) {
-        let waiting: Vec<Arc<Waiting>> =
-            self.state.lock().waiters.values().map(|entry| Arc::clone(&entry.waiting)).collect();
-        waiting.iter().for_each(|waiting| waiting.changed.notify_one());
+        self.known().iter().for_each(|waiting| waiting.changed.notify_one());
     }
 
     /// Handles a grant that node `index` pushed. False if no caller here wants it.
     pub(super) fn granted(&self, core: &Core, index: usize, grant: &Grant) -> bool {
-        let waiting = self.state.lock().waiters.get(&grant.token).map(|entry| Arc::clone(&entry.waiting));
+        let waiting = self.timetable.lock().get(&grant.token).map(|(waiting, _)| Arc::clone(waiting));
         let Some(waiting) = waiting else { return false };
-        // If the uptime is not available at once, the grant stays unconfirmed, and the driver asks the node.
+        // If the uptime is not available at once, the grant stays unconfirmed, and the task asks the node.
         let uptime = match waiting.leases.config.settings.restart_guard {
             true => match core.nodes[index]
                 .uptime(&grant.name)
@@ -92,142 +85,90 @@ impl Queue {
             false => Uptime::Unbroken,
         };
         match waiting.leases.pushed(index, grant, uptime) {
-            Push::Counts => self.settle(core, &grant.token, &waiting),
+            Push::Counts => self.settle(core, &waiting),
             Push::EndsWithRelease => {}
             Push::Unwanted => return false,
             Push::Stale | Push::Unconfirmed => {
-                self.plan(core.clock.now(), |state, now| state.schedule(&grant.token, index, now));
-                self.settle(core, &grant.token, &waiting);
+                self.plan(core.clock.now(), |timetable, now| timetable.ask_by(&grant.token, index, now));
+                self.settle(core, &waiting);
             }
         }
         true
     }
 
-    /// Handles the push of node `index` that the lock is free. The first waiter asks for it.
+    /// Handles the push of node `index` that the lock is free.
     pub(super) fn freed(&self, index: usize, now: Instant) {
-        self.plan(now, |state, now| state.schedule_first(index, now));
+        self.plan(now, |timetable, now| timetable.freed(index, now));
     }
 
-    /// Handles the end of the connection to node `index`. Waiters renew their places there now, because they may have missed
-    /// pushes. They propose a fence of `later` or more, because the node may have lost its counter.
+    /// Handles the end of the connection to node `index`. Waiters propose a fence of `later` or more, because the node may have lost its
+    /// counter.
     pub(super) fn interrupted(&self, index: usize, now: Instant, later: Ticket) {
-        self.plan(now, |state, now| {
-            state.waiters.values().for_each(|entry| entry.waiting.leases.propose(later));
-            state.schedule_all(index, now);
-            state.views[index].retry_at = now;
+        self.plan(now, |timetable, now| {
+            timetable.known().for_each(|waiting| waiting.leases.propose(later));
+            timetable.interrupted(index, now);
         });
     }
 
-    /// Plans something for `at`, and wakes the driver if it would look later.
-    fn plan(&self, at: Instant, plan: impl FnOnce(&mut State, Instant)) {
-        let mut state = self.state.lock();
-        plan(&mut state, at);
-        drop(state);
-        self.driver.look_by(at);
+    /// Makes sure that a task renews the places. Returns false if there is no runtime, or if the caller's has ended.
+    fn attend(self: &Arc<Self>, core: &Arc<Core>) -> bool {
+        let renewing = || Renewing { queue: Arc::clone(self), core: Arc::clone(core), sent: Vec::new() };
+        self.driver.is_running(core.clock.now())
+            || core.tasks.runtime().is_some_and(|runtime| self.driver.start(renewing(), &runtime))
+    }
+
+    /// Changes the timetable, and wakes the task if it would look too late.
+    fn plan(&self, now: Instant, change: impl FnOnce(&mut Timetable<Arc<Waiting>>, Instant)) {
+        let mut timetable = self.timetable.lock();
+        change(&mut timetable, now);
+        let next = timetable.next_look(now);
+        drop(timetable);
+        self.driver.look_by(next.unwrap_or(now));
     }
 
     /// Does what follows for a waiter from a node's answer or push: wakes the caller if its wait is over, and plans a yield if it has
     /// a minority of the leases.
-    fn settle(&self, core: &Core, token: &Token, waiting: &Waiting) {
-        let leases = &waiting.leases;
-        let is_held = leases.is_valid();
+    fn settle(&self, core: &Core, Waiting { leases, changed }: &Waiting) {
+        let (token, is_held) = (&leases.config.claim.token, leases.is_valid());
+        if is_held {
+            // The guard renews the leases once the caller takes the lock.
+            self.timetable.lock().leave(token, core.clock.now());
+        }
         if is_held || leases.next_move() != NextMove::Wait {
-            if is_held {
-                // The queue stops renewing here. The guard renews the leases once the caller takes the lock.
-                self.state.lock().dequeue(token, core.clock.now());
-            }
-            waiting.changed.notify_one();
-            return;
+            return changed.notify_one();
         }
-        let has_minority = leases.has_minority();
-        let (now, window) = (core.clock.now(), core.tickets.claim_window());
-        let mut state = self.state.lock();
-        let number = state.next_number();
-        let Some(entry) = state.waiters.get_mut(token).filter(|entry| entry.is_in_queue) else { return };
-        match (has_minority, entry.claim) {
-            (true, None) => {
-                let pause = (window * (1 << entry.yields.min(8))).min(leases.refresh());
-                let at = now + pause.mul_f64(1.0 + jitter(token, number));
-                let key = (at, number);
-                entry.claim = Some(key);
-                state.claims.insert(key, token.clone());
-                drop(state);
-                self.driver.look_by(at);
-            }
-            (false, Some(key)) => {
-                entry.claim = None;
-                state.claims.remove(&key);
-            }
-            (true, Some(_)) | (false, None) => {}
-        }
+        let window = leases.has_minority().then(|| core.tickets.claim_window());
+        let yields_at = self.timetable.lock().has_minority(token, window, core.clock.now());
+        yields_at.inspect(|at| self.driver.look_by(*at));
     }
 
-    /// Waits for the answer to `request` outside of the driver, and handles it.
+    /// Waits for the answer to `request` outside of the task, and handles it.
     async fn hear(self: Arc<Self>, core: Arc<Core>, mut request: Request) {
         let returned = poll_fn(|context| request.poll(context)).await;
         self.answered(&core, &request, returned);
     }
 
-    /// Handles a node's answer.
     fn answered(&self, core: &Core, request: &Request, returned: Returned) {
-        let now = core.clock.now();
-        let (index, asked) = (request.index, &request.asked);
-        if cfg!(feature = "metrics")
-            && let Some(first) = asked.first()
-        {
-            let took = now.saturating_since(first.sent);
-            events::answered(&*core.nodes[index], request.what, took, returned.as_ref().err());
+        let (index, now) = (request.index, core.clock.now());
+        let sent = request.parts.first().map_or(now, |(asked, _)| asked.sent);
+        if cfg!(feature = "metrics") {
+            events::answered(
+                &*core.nodes[index],
+                request.what,
+                now.saturating_since(sent),
+                returned.as_ref().err(),
+            );
         }
         match returned {
             Ok((entered, uptime)) => {
-                let answers = asked.iter().zip(&entered.places);
-                let doubts = answers.map(|(asked, placed)| match *placed {
-                    Placed::Granted(fence) => {
-                        asked.waiting.leases.granted(index, asked.number, fence, uptime).err()
-                    }
-                    Placed::Queued(_) => {
-                        asked.waiting.leases.queued(index, asked.number);
-                        None
-                    }
-                });
-                let doubts = doubts.collect();
-                if let Some(first) = asked.first() {
-                    core.tickets.answered(index, first.sent, now, entered.micros);
-                }
-                self.note(core, request, &entered, doubts);
+                core.tickets.answered(index, sent, now, entered.micros);
+                self.placed(core, request, entered, uptime, now);
             }
-            Err(error) => {
-                asked.iter().for_each(|asked| asked.waiting.leases.failed(index, asked.number, &error));
-                let mut state = self.state.lock();
-                if request.is_yielding() {
-                    for asked in asked {
-                        // The next claim window is longer, because the node may be away.
-                        if let Some(entry) = state.waiters.get_mut(asked.token()) {
-                            entry.yields = entry.yields.saturating_add(1);
-                        }
-                    }
-                }
-                let view = &mut state.views[index];
-                let since = asked.first().map_or(now, |asked| asked.sent);
-                let needs_remedy = error.remedy().is_some();
-                view.failed(error, since);
-                let pause = RETRY_LEAST.saturating_mul(1 << view.failures.min(12));
-                let most =
-                    asked.iter().map(|asked| asked.waiting.leases.refresh()).min().unwrap_or(RETRY_MOST);
-                view.retry_at = now + pause.min(most.min(RETRY_MOST));
-                let retry_at = view.retry_at;
-                asked.iter().for_each(|asked| state.schedule(asked.token(), index, retry_at));
-                drop(state);
-                self.driver.look_by(retry_at);
-                if needs_remedy {
-                    // Wakes the callers, because the other nodes may be too few for a majority.
-                    asked.iter().for_each(|asked| asked.waiting.changed.notify_one());
-                }
-            }
+            Err(error) => self.failed(request, error, sent, now),
         }
-        for asked in asked {
-            self.settle(core, asked.token(), &asked.waiting);
-            let leases = &asked.waiting.leases;
+        for (asked, _) in &request.parts {
+            self.settle(core, &asked.waiter);
+            let leases = &asked.waiter.leases;
             if leases.is_released() && leases.is_granted_on(index) {
                 // The node granted the lease after the release.
                 let leases = Arc::clone(leases);
@@ -236,102 +177,177 @@ impl Queue {
         }
     }
 
-    /// Records what a node said of the queue, and plans when waiters ask it again.
-    fn note(&self, core: &Core, request: &Request, entered: &Entered, doubts: Vec<Option<NodeError>>) {
-        let (index, asked) = (request.index, &request.asked);
-        let now = core.clock.now();
-        let mut state = self.state.lock();
-        // A node whose grants never count is treated like one that does not answer.
-        if !doubts.iter().flatten().any(|doubt| matches!(doubt, NodeError::Withheld { wait: None, .. })) {
-            state.views[index].recovered();
-        }
-        let mut first_of_us: Option<u64> = None;
-        for ((asked, placed), doubt) in asked.iter().zip(&entered.places).zip(doubts) {
-            let (token, refresh) = (asked.token(), asked.waiting.leases.refresh());
-            let mut at = asked.sent + refresh.mul_f64(1.0 - jitter(token, state.keys) / 10.0);
-            if let Placed::Queued(position) = *placed {
-                state.queued_at = now;
-                first_of_us = Some(first_of_us.map_or(position, |first| first.min(position)));
-                if let Some(within) = entered.ask_within {
-                    at = at.min(now + within * u32::try_from(position.clamp(1, 20)).unwrap_or(1));
+    fn placed(&self, core: &Core, request: &Request, entered: Entered, uptime: Uptime, now: Instant) {
+        let (index, answers) = (request.index, request.parts.iter().zip(&entered.places));
+        let mut doubts = Vec::new();
+        for ((asked, number), placed) in answers.clone() {
+            let leases = &asked.waiter.leases;
+            match *placed {
+                Placed::Queued(_) => leases.queued(index, *number),
+                Placed::Granted(fence) => {
+                    doubts.extend(
+                        leases.granted(index, *number, fence, uptime).err().map(|doubt| (asked, doubt)),
+                    );
                 }
             }
-            if let Some(doubt) = doubt {
+        }
+        self.plan(now, |timetable, now| {
+            for ((asked, _), placed) in answers {
+                timetable.correct(&asked.token, now, |ticket, drawn| core.tickets.correction(ticket, drawn));
+                timetable.placed(index, asked, *placed, entered.ask_within, now);
+                if request.is_yielding() {
+                    timetable.yielded(&asked.token, matches!(placed, Placed::Granted(_)));
+                }
+            }
+            for (asked, doubt) in &doubts {
                 if let NodeError::Withheld { wait: Some(wait), .. } = doubt {
-                    at = at.min(now + wait + CLOCK_MARGIN);
+                    timetable.ask_by(&asked.token, index, now + *wait + CLOCK_MARGIN);
                 }
-                state.views[index].unconfirmed(doubt, asked.sent);
             }
-            if request.is_yielding()
-                && let Some(entry) = state.waiters.get_mut(token)
-            {
-                entry.yields = if matches!(placed, Placed::Granted(_)) { entry.yields + 1 } else { 0 };
+            timetable.answered(index, &entered.holder, now);
+        });
+        let view = &mut self.views.lock()[index];
+        view.holder = Some(entered.holder);
+        if !doubts.iter().any(|(_, doubt)| matches!(doubt, NodeError::Withheld { wait: None, .. })) {
+            (view.failing, view.doubt) = (None, None);
+        }
+        doubts.into_iter().for_each(|(asked, doubt)| view.refused(doubt, asked.sent));
+    }
+
+    fn failed(&self, request: &Request, error: NodeError, sent: Instant, now: Instant) {
+        let (index, parts) = (request.index, &request.parts);
+        parts.iter().for_each(|(asked, number)| asked.waiter.leases.failed(index, *number, &error));
+        let needs_remedy = error.remedy().is_some();
+        self.views.lock()[index].refused(error, sent);
+        self.plan(now, |timetable, now| {
+            timetable.failed(index, parts.iter().map(|(asked, _)| asked), now);
+            if request.is_yielding() {
+                parts.iter().for_each(|(asked, _)| timetable.yielded(&asked.token, true));
             }
-            // Keeps an earlier renewal that was planned while the request was in flight.
-            let planned = state.waiters.get(token).and_then(|entry| entry.due[index]).map(|(at, _)| at);
-            state.schedule(token, index, planned.map_or(at, |planned| planned.min(at)));
-            let entry = state.waiters.get(token).filter(|entry| entry.is_in_queue);
-            let correction = entry.and_then(|entry| core.tickets.correction(entry.ticket, entry.drawn));
-            if let Some(corrected) = correction {
-                state.exchange(token, corrected);
-                (0..state.views.len()).for_each(|index| state.schedule(token, index, now));
-            }
+        });
+        if needs_remedy {
+            // The other nodes may be too few for a majority.
+            parts.iter().for_each(|(asked, _)| asked.waiter.changed.notify_one());
         }
-        let has_first =
-            state.order.first().is_some_and(|(_, first)| asked.iter().any(|asked| asked.token() == first));
-        let is_ours =
-            |state: &State| state.waiters.keys().any(|token| token.as_str() == entered.holder.token());
-        let is_foreign = entered.holder.owner().is_none() && !is_ours(&state);
-        let view = &mut state.views[index];
-        view.retry_at = now;
-        if let Some(position) = first_of_us {
-            let is_closer = view.position == 0 || position < view.position;
-            if has_first || is_closer {
-                view.position = position;
-            }
-        }
-        if let TimeLeft::For(left) = entered.holder.time_left() {
-            // Waiters 1 and 2 in the node's queue ask when the lease ends, because waiter 1 may be gone (protocol §7). Each
-            // later position asks 20 ms after the one before.
-            let behind = u32::try_from(view.position.saturating_sub(2).min(100)).unwrap_or(100);
-            view.look_at = Some(now + left + CLOCK_MARGIN + STAGGER * behind);
-        } else {
-            view.look_at = None;
-        }
-        if is_foreign {
-            // The holder uses another library, which hands nothing over. So our first waiter polls.
-            let behind = u32::try_from(view.position.saturating_sub(1).min(50)).unwrap_or(50);
-            let soon = now + FOREIGN + STAGGER * behind;
-            view.look_at = Some(view.look_at.map_or(soon, |at| at.min(soon)));
-        }
-        view.holder = Some(entered.holder.clone());
-        let next = state.next_look(now);
-        drop(state);
-        self.driver.look_by(next);
+    }
+
+    fn known(&self) -> Vec<Arc<Waiting>> {
+        self.timetable.lock().known().cloned().collect()
     }
 }
 
-/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can repeat its schedule.
-fn jitter(token: &Token, salt: u64) -> f64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    for byte in token.as_str().bytes().take(16) {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    (hash >> 11) as f64 / (1_u64 << 53) as f64
+/// What one node last said, for the error of a caller that gives up.
+#[derive(Default)]
+struct View {
+    holder: Option<Holder>,
+    /// Why the node does not answer, or why its answers never count, and since when.
+    failing: Option<(NodeError, Instant)>,
+    /// Why a lease that it granted does not count yet.
+    doubt: Option<NodeError>,
 }
 
-/// How long after the holder's lease ends the first waiter asks: clocks are not exact to the millisecond.
-const CLOCK_MARGIN: Duration = Duration::from_millis(3);
+impl View {
+    /// Records why the node has no vote for a request that was `sent` then. A node that never says how long it has been up is treated
+    /// like one that fails.
+    fn refused(&mut self, error: NodeError, sent: Instant) {
+        match error {
+            NodeError::Withheld { wait: Some(_), .. } => self.doubt = Some(error),
+            _ => self.failing = Some((error, self.failing.take().map_or(sent, |(_, since)| since))),
+        }
+    }
+}
 
-/// The delay between one waiter's request and the next, from the third waiter on.
-const STAGGER: Duration = Duration::from_millis(20);
+/// The task that sends what is due.
+struct Renewing {
+    queue: Arc<Queue>,
+    core: Arc<Core>,
+    /// Requests that are not answered yet.
+    sent: Vec<Request>,
+}
 
-/// How often the first waiter polls while the holder uses another library.
-const FOREIGN: Duration = Duration::from_millis(80);
+impl Renewing {
+    fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<(Request, Returned)> {
+        for at in 0..self.sent.len() {
+            if let Poll::Ready(returned) = self.sent[at].poll(context) {
+                return Poll::Ready((self.sent.swap_remove(at), returned));
+            }
+        }
+        Poll::Pending
+    }
 
-/// Half of the first pause after a failure. The pause doubles with each further failure.
-const RETRY_LEAST: Duration = Duration::from_millis(10);
-const RETRY_MOST: Duration = Duration::from_secs(1);
+    /// Lets further places be renewed on the node of `request`.
+    fn is_done_with(&self, request: &Request) {
+        if !request.is_yielding() {
+            self.queue.timetable.lock().reopen(request.index);
+        }
+    }
+}
 
-/// How late the driver may be before its runtime counts as stalled.
+impl Work for Renewing {
+    fn driver(&self) -> &Driver {
+        &self.queue.driver
+    }
+
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.core.clock
+    }
+
+    fn run_due(&mut self, now: Instant) -> Option<Instant> {
+        let mut timetable = self.queue.timetable.lock();
+        for index in self.core.everyone() {
+            let parts = timetable.due_places(index, now).into_iter().map(|asked| {
+                let number = asked.waiter.leases.enter(&[index]);
+                (asked, number)
+            });
+            if parts.len() > 0 {
+                self.sent.push(Request::new(&self.core, index, RequestKind::Enter, parts.collect()));
+            }
+        }
+        while let Some(asked) = timetable.due_yield(now) {
+            let Some((number, minority)) = asked.waiter.leases.yield_minority() else { continue };
+            let request =
+                |index| Request::new(&self.core, index, RequestKind::Yield, vec![(asked.clone(), number)]);
+            self.sent.extend(minority.into_iter().map(request));
+        }
+        // Requests are still answered after all waiters have left.
+        timetable.next_look(now).or((!self.sent.is_empty()).then(|| now + LINGER))
+    }
+
+    async fn answered(&mut self) {
+        let (request, returned) = poll_fn(|context| self.poll_answer(context)).await;
+        self.is_done_with(&request);
+        self.queue.answered(&self.core, &request, returned);
+    }
+
+    fn take_over(&mut self, now: Instant) {
+        // The answers to the requests of the other task may never be heard.
+        for index in self.core.everyone() {
+            let mut timetable = self.queue.timetable.lock();
+            timetable.reopen(index);
+            timetable.interrupted(index, now);
+        }
+        for waiting in self.queue.known().iter().filter(|waiting| waiting.leases.yields_lost()) {
+            waiting.changed.notify_one();
+        }
+    }
+
+    fn abandon(&mut self, _former: Option<Handle>) {
+        // Those who wait in other runtimes start a task there.
+        self.queue.wake_all();
+    }
+}
+
+impl Drop for Renewing {
+    fn drop(&mut self) {
+        // Another task may have taken over while this one sent requests. It must not wait for their answers.
+        for request in std::mem::take(&mut self.sent) {
+            self.is_done_with(&request);
+            self.core.tasks.run(Arc::clone(&self.queue).hear(Arc::clone(&self.core), request));
+        }
+        self.queue.driver.look_by(self.core.clock.now());
+        (self.queue.on_idle)();
+    }
+}
+
+/// How late the task may be before its runtime counts as stalled.
 const DRIVER_PATIENCE: Duration = Duration::from_millis(250);

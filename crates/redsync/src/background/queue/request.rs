@@ -5,13 +5,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::state::PlaceRequest;
+use tokio::sync::Notify;
+
 use crate::ask::uptime_if;
 use crate::clock::until;
 use crate::error::NodeError;
 use crate::events::RequestKind;
-use crate::leases::Core;
+use crate::leases::{Core, LeaseSet, RequestNumber};
 use crate::node::{Entered, NodeFault, Place, Placed, Uptime};
+use crate::protocol::timetable::Asked;
+
+/// A waiter's leases, and what wakes its caller.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) leases: Arc<LeaseSet>,
+    pub(super) changed: Notify,
+}
+
+/// One waiter's part in a request, with the number that its leases know the request by.
+pub(super) type Part = (Asked<Arc<Waiting>>, RequestNumber);
 
 /// A node's answer, and how long it has been up.
 pub(super) type Returned = Result<(Entered, Uptime), NodeError>;
@@ -20,18 +32,18 @@ pub(super) type Returned = Result<(Entered, Uptime), NodeError>;
 pub(super) struct Request {
     pub(super) index: usize,
     pub(super) what: RequestKind,
-    pub(super) asked: Vec<PlaceRequest>,
+    pub(super) parts: Vec<Part>,
     returned: Pin<Box<dyn Future<Output = Returned> + Send>>,
     is_answered: bool,
 }
 
 impl Request {
-    pub(super) fn new(core: &Core, index: usize, what: RequestKind, asked: Vec<PlaceRequest>) -> Self {
-        let place = |asked: &PlaceRequest| asked.waiting.leases.place(asked.ticket, asked.number);
-        let places: Vec<Place> = asked.iter().map(place).collect();
-        let timeout = asked.iter().map(|asked| asked.waiting.leases.config.timing.timeout);
-        let timeout = timeout.max().unwrap_or_default();
-        let is_guarded = asked.iter().any(|asked| asked.waiting.leases.config.settings.restart_guard);
+    pub(super) fn new(core: &Core, index: usize, what: RequestKind, parts: Vec<Part>) -> Self {
+        let place = |(asked, number): &Part| asked.waiter.leases.place(asked.ticket, *number);
+        let places: Vec<Place> = parts.iter().map(place).collect();
+        let mut configs = parts.iter().map(|(asked, _)| &asked.waiter.leases.config);
+        let timeout = configs.clone().map(|config| config.timing.timeout).max().unwrap_or_default();
+        let is_guarded = configs.any(|config| config.settings.restart_guard);
         let (node, client) = (Arc::clone(&core.nodes[index]), core.client.clone());
         let (clock, deadline) = (Arc::clone(&core.clock), core.clock.now() + timeout);
         let returned = async move {
@@ -51,7 +63,7 @@ impl Request {
                 .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: timeout })?
                 .map_err(|source| NodeError::Failed { node: node.to_string(), source })
         };
-        Self { index, what, asked, returned: Box::pin(returned), is_answered: false }
+        Self { index, what, parts, returned: Box::pin(returned), is_answered: false }
     }
 
     pub(super) const fn is_yielding(&self) -> bool {
@@ -71,10 +83,10 @@ impl Drop for Request {
         if self.is_answered {
             return;
         }
-        for asked in &self.asked {
-            asked.waiting.leases.lost_answer(self.index, asked.number);
+        for (asked, number) in &self.parts {
+            asked.waiter.leases.lost_answer(self.index, *number);
             if self.is_yielding() {
-                asked.waiting.changed.notify_one();
+                asked.waiter.changed.notify_one();
             }
         }
     }

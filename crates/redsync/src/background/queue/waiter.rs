@@ -1,22 +1,26 @@
 //! One caller's part in a queue.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 
-use super::request::Request;
-use super::state::{PlaceRequest, Waiting};
-use super::{CLOCK_MARGIN, Queue};
+use tokio::sync::Notify;
+
+use super::Queue;
+use super::request::{Request, Waiting};
 use crate::ask::Count;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::leases::{LeaseSet, RequestNumber};
 use crate::node::Remedy;
-use crate::protocol::{Instant, Ticket, Token};
+use crate::protocol::timetable::{Asked, CLOCK_MARGIN};
+use crate::protocol::{Instant, Ticket};
 
 /// One caller's place in the queue. Dropping it leaves the queue.
 pub(crate) struct Waiter {
     queue: Arc<Queue>,
-    waiting: Arc<Waiting>,
-    token: Token,
+    place: Asked<Arc<Waiting>>,
     /// True if the caller got the lock: the client then remembers the token.
     goes_on_listening: bool,
 }
@@ -29,33 +33,32 @@ impl Waiter {
         ticket: Ticket,
         drawn: Instant,
     ) -> Self {
-        let (token, now) = (leases.config.claim.token.clone(), leases.core.clock.now());
-        let waiting = queue.state.lock().admit(leases, ticket, drawn, now);
+        let (token, now) = (&leases.config.claim.token, leases.core.clock.now());
+        let waiting = Arc::new(Waiting { leases: Arc::clone(leases), changed: Notify::new() });
+        let place = queue.timetable.lock().join(waiting, token, (ticket, drawn), leases.refresh(), now);
         queue.driver.look_by(now + leases.refresh());
-        Self { queue: Arc::clone(queue), waiting, token, goes_on_listening: false }
+        Self { queue: Arc::clone(queue), place, goes_on_listening: false }
     }
 
     /// Makes sure that a driver renews the place. False if there is no runtime for one.
     pub(crate) fn attend(&self) -> bool {
-        self.queue.attend(&self.waiting.leases.core)
+        self.queue.attend(&self.place.waiter.leases.core)
     }
 
     /// Records why nodes refused a lease that the client asked for at `began`, before it joined the queue.
     pub(crate) fn heard(&self, error: &Error, began: Instant) {
-        let core = &self.waiting.leases.core;
-        let now = core.clock.now();
-        let mut state = self.queue.state.lock();
-        for error in error.nodes() {
-            let Some(index) = core.index_of(error) else {
-                continue;
-            };
-            let view = &mut state.views[index];
+        let core = &self.place.waiter.leases.core;
+        for (error, index) in error.nodes().iter().filter_map(|error| Some((error, core.index_of(error)?))) {
             match error {
-                NodeError::Taken { holder, .. } => _ = view.holder.get_or_insert_with(|| holder.clone()),
+                NodeError::Taken { holder, .. } => {
+                    self.queue.views.lock()[index].holder.get_or_insert_with(|| holder.clone());
+                }
                 NodeError::Withheld { wait, .. } => {
-                    view.unconfirmed(error.clone(), began);
-                    let at = now + wait.unwrap_or(self.waiting.leases.refresh()) + CLOCK_MARGIN;
-                    state.schedule(&self.token, index, at.min(now + self.waiting.leases.refresh()));
+                    self.queue.views.lock()[index].refused(error.clone(), began);
+                    if let Some(wait) = *wait {
+                        let at = core.clock.now() + wait + CLOCK_MARGIN;
+                        self.queue.timetable.lock().ask_by(&self.place.token, index, at);
+                    }
                 }
                 // A failing node fails again when the client asks for a place.
                 _ => {}
@@ -65,21 +68,21 @@ impl Waiter {
 
     /// Completes when the caller's [next move](LeaseSet::next_move) may have changed.
     pub(crate) async fn changed(&self) {
-        self.waiting.changed.notified().await;
+        self.place.waiter.changed.notified().await;
     }
 
     /// Returns when a caller that has waited since `began`, and goes on waiting, looks again. Fails if no quorum of nodes was reachable
     /// for too long, or if waiting does not help.
     pub(crate) fn look_again_at(&self, began: Instant, now: Instant) -> Result<Instant, Error> {
-        let leases = &self.waiting.leases;
+        let leases = &self.place.waiter.leases;
         if leases.is_valid() {
             // A majority has granted, and the answer to a yield is still missing. It arrives soon.
             return Ok(now + leases.refresh());
         }
         let (outage, quorum) = (leases.config.settings.outage, leases.core.quorum);
         let (remedy, lost_at) = {
-            let state = self.queue.state.lock();
-            let failing = state.views.iter().filter_map(|view| view.failing.as_ref());
+            let views = self.queue.views.lock();
+            let failing = views.iter().filter_map(|view| view.failing.as_ref());
             let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
             let remedy = Remedy::of_too_many(remedies, quorum);
             let mut failing: Vec<Instant> = failing.map(|(_, since)| *since).collect();
@@ -98,13 +101,13 @@ impl Waiter {
 
     /// Returns why a caller that has waited since `began` does not have the lock at `now`.
     pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
-        let leases = &self.waiting.leases;
+        let leases = &self.place.waiter.leases;
         let (core, claim) = (&leases.core, &leases.config.claim);
         let mut count = Count::new(Operation::Lock, core.quorum);
         let mut nodes = Vec::new();
         let after = now.saturating_since(began);
-        let state = self.queue.state.lock();
-        for (index, view) in state.views.iter().enumerate() {
+        let views = self.queue.views.lock();
+        for (index, view) in views.iter().enumerate() {
             let node = || core.nodes[index].to_string();
             let failure = view.failing.as_ref().map(|(error, _)| error).or(view.doubt.as_ref());
             let said = match (failure, &view.holder) {
@@ -116,29 +119,28 @@ impl Waiter {
             nodes.extend(said.as_ref().err().cloned());
             count.add(said);
         }
-        drop(state);
+        drop(views);
         // A majority has granted leases that do not count yet.
         let taken = Error::Taken { name: claim.name.clone(), operation: Operation::Lock, nodes };
         count.result(&claim.name).err().unwrap_or(taken)
     }
 
-    /// Returns a future that sends the caller's first request for a place to node `index`, and records the answer. The caller polls
-    /// it, because the driver may be busy.
-    pub(crate) fn first_request(
-        &self,
-        index: usize,
-        (number, sent): (RequestNumber, Instant),
-    ) -> impl Future<Output = ()> + Send + use<> {
-        let ticket = self.ticket().unwrap_or_default();
-        let (queue, core) = (Arc::clone(&self.queue), Arc::clone(&self.waiting.leases.core));
-        let asking = PlaceRequest { waiting: Arc::clone(&self.waiting), ticket, number, sent };
-        let request = Request::new(&core, index, RequestKind::Enter, vec![asking]);
-        queue.hear(core, request)
+    /// Prepares the caller's first requests for a place. The caller polls them, because the driver may be busy.
+    pub(crate) fn first_requests(&self) -> FirstRequests {
+        let (leases, core) = (&self.place.waiter.leases, &self.place.waiter.leases.core);
+        let nodes = leases.missing();
+        let number = leases.enter(&nodes);
+        let ask = |index| -> (usize, Hearing) {
+            let request = Request::new(core, index, RequestKind::Enter, vec![(self.place.clone(), number)]);
+            (index, Box::pin(Arc::clone(&self.queue).hear(Arc::clone(core), request)))
+        };
+        let asked = nodes.into_iter().map(ask).collect();
+        FirstRequests { leases: Arc::clone(leases), number, asked, were_sent: false }
     }
 
     /// The caller's ticket. It changes if the client finds that its clock is wrong.
-    pub(crate) fn ticket(&self) -> Option<Ticket> {
-        self.queue.state.lock().waiters.get(&self.token).map(|entry| entry.ticket)
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.queue.timetable.lock().get(&self.place.token).map_or(self.place.ticket, |(_, ticket)| ticket)
     }
 
     /// Records that the caller has the lock.
@@ -152,11 +154,59 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let now = self.waiting.leases.core.clock.now();
-        let mut state = self.queue.state.lock();
-        state.dequeue(&self.token, now);
-        let gone = (!self.goes_on_listening).then(|| state.waiters.remove(&self.token));
-        drop(state);
-        drop(gone);
+        let (token, now) = (&self.place.token, self.place.waiter.leases.core.clock.now());
+        match self.goes_on_listening {
+            true => self.queue.timetable.lock().leave(token, now),
+            false => self.queue.forget(token, now),
+        }
     }
+}
+
+/// The caller's own requests for a place, one to each node that has not granted the lease. If some have no answer when this is
+/// dropped, a background task waits for them.
+pub(crate) struct FirstRequests {
+    leases: Arc<LeaseSet>,
+    number: RequestNumber,
+    asked: Vec<(usize, Hearing)>,
+    were_sent: bool,
+}
+
+type Hearing = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl FirstRequests {
+    /// Completes when a node has answered. Never completes once all have.
+    pub(crate) async fn next(&mut self) {
+        self.were_sent = true;
+        one_answered(&mut self.asked).await;
+    }
+}
+
+impl Drop for FirstRequests {
+    fn drop(&mut self) {
+        let mut asked = std::mem::take(&mut self.asked);
+        if !self.were_sent {
+            asked.iter().for_each(|(index, _)| self.leases.not_applied(*index, self.number));
+            return;
+        }
+        if !asked.is_empty() {
+            let core = &self.leases.core;
+            let rest = async move {
+                while !asked.is_empty() {
+                    one_answered(&mut asked).await;
+                }
+            };
+            // If the client needs these answers for the fence, it handles them at once.
+            core.finish(self.leases.is_to_be_fenced(), rest);
+        }
+    }
+}
+
+/// Polls all requests until at least one completes, and removes those that did. Never completes if there are none.
+async fn one_answered(asked: &mut Vec<(usize, Hearing)>) {
+    poll_fn(|context| {
+        let before = asked.len();
+        asked.retain_mut(|(_, asked)| asked.as_mut().poll(context).is_pending());
+        if asked.len() < before { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
 }

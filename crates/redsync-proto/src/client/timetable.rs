@@ -1,0 +1,388 @@
+//! When a client asks which node on behalf of its waiters for one lock (protocol §7).
+//!
+//! The client passes in the time, and the nodes' answers and pushes. The [`Timetable`] returns the places that are due for renewal, the
+//! waiters that yield, and when to look again. No safety rule depends on these times: the model lets each request leave at any moment.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::node::Placed;
+use crate::{Holder, Instant, Ticket, TimeLeft, Token};
+
+/// One client's waiters for one lock, and what is due when. `W` is the client's own handle of a waiter.
+#[derive(Debug)]
+pub struct Timetable<W> {
+    /// The tokens that nodes may push grants for: of waiters, of holders, and of callers that are releasing.
+    entries: BTreeMap<Token, Entry<W>>,
+    /// The waiters, in the order of their tickets.
+    order: BTreeSet<(Ticket, Token)>,
+    nodes: Box<[NodePlan]>,
+    /// When each waiter with a minority of the leases yields them.
+    yields: BTreeMap<Due, Token>,
+    /// When a node last queued a waiter.
+    queued_at: Instant,
+    /// Since when there is no waiter.
+    empty_since: Instant,
+    last_number: u64,
+}
+
+/// One waiter's part in a request.
+#[derive(Clone, Debug)]
+pub struct Asked<W> {
+    /// The client's handle.
+    pub waiter: W,
+    /// The waiter's token.
+    pub token: Token,
+    /// Its ticket when the request was due.
+    pub ticket: Ticket,
+    /// A moment before the request was sent.
+    pub sent: Instant,
+    /// The usual time between two renewals of its place.
+    refresh: Duration,
+}
+
+impl<W: Clone> Timetable<W> {
+    /// A timetable without waiters, for so many `nodes`.
+    pub fn new(nodes: usize) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            order: BTreeSet::new(),
+            nodes: (0..nodes).map(|_| NodePlan::default()).collect(),
+            yields: BTreeMap::new(),
+            queued_at: Instant::default(),
+            empty_since: Instant::default(),
+            last_number: 0,
+        }
+    }
+
+    /// Adds a waiter with a `ticket` that was `drawn` then. It renews its places every `refresh`. Returns its first request, which the
+    /// caller sends itself.
+    pub fn join(
+        &mut self,
+        waiter: W,
+        token: &Token,
+        (ticket, drawn): (Ticket, Instant),
+        refresh: Duration,
+        now: Instant,
+    ) -> Asked<W> {
+        let places = vec![PlacePlan::default(); self.nodes.len()].into();
+        let entry =
+            Entry { waiter, ticket, drawn, refresh, is_waiting: true, places, yields_at: None, patience: 0 };
+        let asked = entry.asked(token.clone(), now);
+        self.entries.insert(token.clone(), entry);
+        self.order.insert((ticket, token.clone()));
+        (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now + refresh));
+        asked
+    }
+
+    /// Plans nothing more for `token`, because its caller has the lock or has given up. The token stays known.
+    pub fn leave(&mut self, token: &Token, now: Instant) {
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
+        entry.is_waiting = false;
+        self.order.remove(&(entry.ticket, token.clone()));
+        for (plan, place) in self.nodes.iter_mut().zip(&mut entry.places) {
+            place.due.take().map(|due| plan.due.remove(&due));
+        }
+        entry.yields_at.take().map(|due| self.yields.remove(&due));
+        if self.order.is_empty() {
+            self.empty_since = now;
+        }
+    }
+
+    /// Removes `token` altogether, and returns its handle.
+    pub fn forget(&mut self, token: &Token, now: Instant) -> Option<W> {
+        self.leave(token, now);
+        self.entries.remove(token).map(|entry| entry.waiter)
+    }
+
+    /// The handle of a known token, and its present ticket.
+    pub fn get(&self, token: &Token) -> Option<(&W, Ticket)> {
+        self.entries.get(token).map(|entry| (&entry.waiter, entry.ticket))
+    }
+
+    /// The handles of all known tokens.
+    pub fn known(&self) -> impl ExactSizeIterator<Item = &W> {
+        self.entries.values().map(|entry| &entry.waiter)
+    }
+
+    /// True if a caller waits, or if a node queued one a moment ago. The next caller then asks for a place, not for a lease.
+    pub fn is_contended(&self, now: Instant) -> bool {
+        !self.order.is_empty() || now < self.queued_at + LINGER
+    }
+
+    /// Takes the places that are due for renewal on `node`. If there are some, no more are due there until [`reopen`](Self::reopen).
+    pub fn due_places(&mut self, node: usize, now: Instant) -> Vec<Asked<W>> {
+        if self.nodes[node].look_at.take_if(|at| *at <= now).is_some() {
+            self.freed(node, now);
+        }
+        let (plan, mut asked, mut too_soon) = (&mut self.nodes[node], Vec::new(), Vec::new());
+        if plan.is_asking || now < plan.retry_at {
+            return asked;
+        }
+        let mut until = now;
+        while asked.len() < BATCH
+            && let Some(token) = take_first(&mut plan.due, until)
+            && let Some(entry) = self.entries.get_mut(&token)
+        {
+            match entry.places[node].take(now, entry.refresh) {
+                Err(later) => too_soon.push((token, later)),
+                Ok(()) => {
+                    // Places that are due soon come along.
+                    until = until.max(now + entry.refresh / 8);
+                    asked.push(entry.asked(token, now));
+                }
+            }
+        }
+        plan.is_asking = !asked.is_empty();
+        too_soon.iter().for_each(|(token, later)| self.ask_by(token, node, *later));
+        asked
+    }
+
+    /// Takes the next waiter that is due to yield its leases.
+    pub fn due_yield(&mut self, now: Instant) -> Option<Asked<W>> {
+        let token = take_first(&mut self.yields, now)?;
+        let entry = self.entries.get_mut(&token)?;
+        entry.yields_at = None;
+        Some(entry.asked(token, now))
+    }
+
+    /// When something is due next. `None` if no caller has waited for a while.
+    pub fn next_look(&self, now: Instant) -> Option<Instant> {
+        if self.order.is_empty() {
+            return Some(self.empty_since + LINGER).filter(|end| now < *end);
+        }
+        let first = |all: &BTreeMap<Due, Token>| all.keys().next().map(|(at, _)| *at);
+        let places = self.nodes.iter().filter(|plan| !plan.is_asking).filter_map(|plan| {
+            Some(first(&plan.due).into_iter().chain(plan.look_at).min()?.max(plan.retry_at))
+        });
+        places.chain(first(&self.yields)).min().or(Some(now + LINGER))
+    }
+
+    /// Records that the request with the [due places](Self::due_places) of `node` is over.
+    pub fn reopen(&mut self, node: usize) {
+        self.nodes[node].is_asking = false;
+    }
+
+    /// Plans to renew the place of `token` on `node` at `at`, unless that is planned for earlier.
+    pub fn ask_by(&mut self, token: &Token, node: usize, at: Instant) {
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
+        let planned = &mut entry.places[node].due;
+        if planned.is_none_or(|(planned, _)| at < planned) {
+            self.last_number += 1;
+            let due = (at, self.last_number);
+            planned.replace(due).map(|former| self.nodes[node].due.remove(&former));
+            self.nodes[node].due.insert(due, token.clone());
+        }
+    }
+
+    /// Records that the lock may be free on `node`. The first waiter asks for it.
+    pub fn freed(&mut self, node: usize, now: Instant) {
+        if let Some((_, token)) = self.order.first().cloned() {
+            self.ask_by(&token, node, now);
+        }
+    }
+
+    /// Records that the client may have missed answers or pushes of `node`. All waiters ask it at once.
+    pub fn interrupted(&mut self, node: usize, now: Instant) {
+        let tokens: Vec<Token> = self.order.iter().map(|(_, token)| token.clone()).collect();
+        tokens.iter().for_each(|token| self.ask_by(token, node, now));
+        self.nodes[node].retry_at = now;
+    }
+
+    /// Records that `node` has `placed` a waiter. A node that cannot push says to `ask_within` some time.
+    pub fn placed(
+        &mut self,
+        node: usize,
+        asked: &Asked<W>,
+        placed: Placed,
+        ask_within: Option<Duration>,
+        now: Instant,
+    ) {
+        let early = jitter(&asked.token, self.last_number) / 10.0;
+        self.ask_by(&asked.token, node, asked.sent + asked.refresh.mul_f64(1.0 - early));
+        let Placed::Queued(position) = placed else { return };
+        if let Some(within) = ask_within {
+            self.ask_by(&asked.token, node, now + within * position.clamp(1, 20) as u32);
+        }
+        self.queued_at = now;
+        let is_first = self.order.first().is_some_and(|(_, first)| *first == asked.token);
+        let plan = &mut self.nodes[node];
+        if is_first || plan.position == 0 || position < plan.position {
+            plan.position = position;
+        }
+    }
+
+    /// Records that `node` has answered, and who has its lease. Call this after [`placed`](Self::placed).
+    pub fn answered(&mut self, node: usize, holder: &Holder, now: Instant) {
+        let is_ours = || self.entries.keys().any(|token| token.as_str() == holder.token());
+        // A holder that uses another library hands nothing over. So the first waiter polls.
+        let is_foreign = holder.owner().is_none() && !is_ours();
+        let plan = &mut self.nodes[node];
+        let behind = |first, most| STAGGER * plan.position.saturating_sub(first).min(most) as u32;
+        // Waiters 1 and 2 ask when the lease ends, because waiter 1 may be gone.
+        let end = match holder.time_left() {
+            TimeLeft::For(left) => Some(now + left + CLOCK_MARGIN + behind(2, 100)),
+            TimeLeft::Forever | TimeLeft::Unknown => None,
+        };
+        plan.look_at = end.into_iter().chain(is_foreign.then(|| now + FOREIGN + behind(1, 50))).min();
+        (plan.failures, plan.retry_at) = (0, now);
+    }
+
+    /// Records that a request to `node` has failed. Its waiters ask again after a pause, which doubles with each failure.
+    pub fn failed<'a>(&mut self, node: usize, asked: impl Iterator<Item = &'a Asked<W>> + Clone, now: Instant)
+    where
+        W: 'a,
+    {
+        let plan = &mut self.nodes[node];
+        plan.failures = plan.failures.saturating_add(1);
+        let most = asked.clone().map(|asked| asked.refresh).fold(RETRY_MOST, Duration::min);
+        let at = now + (RETRY_LEAST * (1 << plan.failures.min(12))).min(most);
+        plan.retry_at = at;
+        asked.for_each(|asked| self.ask_by(&asked.token, node, at));
+    }
+
+    /// Gives `token` the ticket that `correct` returns for its present one, and for when that was drawn. All nodes hear of it at once.
+    pub fn correct(
+        &mut self,
+        token: &Token,
+        now: Instant,
+        correct: impl FnOnce(Ticket, Instant) -> Option<Ticket>,
+    ) {
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
+        let Some(ticket) = correct(entry.ticket, entry.drawn) else { return };
+        self.order.remove(&(entry.ticket, token.clone()));
+        self.order.insert((ticket, token.clone()));
+        entry.ticket = ticket;
+        (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now));
+    }
+
+    /// Records whether `token` has a minority of the leases. If so, it waits for more during a `window`, and up to as long again.
+    /// Returns when it yields, if that is new.
+    pub fn has_minority(&mut self, token: &Token, window: Option<Duration>, now: Instant) -> Option<Instant> {
+        let entry = self.entries.get_mut(token).filter(|entry| entry.is_waiting)?;
+        let Some(window) = window else {
+            entry.yields_at.take().map(|due| self.yields.remove(&due));
+            return None;
+        };
+        if entry.yields_at.is_some() {
+            return None;
+        }
+        self.last_number += 1;
+        let pause = (window * (1 << entry.patience.min(8))).min(entry.refresh);
+        let due = (now + pause.mul_f64(1.0 + jitter(token, self.last_number)), self.last_number);
+        entry.yields_at = Some(due);
+        self.yields.insert(due, token.clone());
+        Some(due.0)
+    }
+
+    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the lease again, the next window doubles.
+    pub fn yielded(&mut self, token: &Token, in_vain: bool) {
+        if let Some(entry) = self.entries.get_mut(token) {
+            entry.patience = if in_vain { entry.patience.saturating_add(1) } else { 0 };
+        }
+    }
+}
+
+/// When something is due, and a number that makes the key unique.
+type Due = (Instant, u64);
+
+#[derive(Debug)]
+struct Entry<W> {
+    waiter: W,
+    ticket: Ticket,
+    drawn: Instant,
+    refresh: Duration,
+    is_waiting: bool,
+    /// One for each node.
+    places: Box<[PlacePlan]>,
+    yields_at: Option<Due>,
+    /// How many yields in a row were in vain.
+    patience: u32,
+}
+
+impl<W: Clone> Entry<W> {
+    fn asked(&self, token: Token, sent: Instant) -> Asked<W> {
+        Asked { waiter: self.waiter.clone(), token, ticket: self.ticket, sent, refresh: self.refresh }
+    }
+}
+
+/// What is planned for one node.
+#[derive(Debug, Default)]
+struct NodePlan {
+    due: BTreeMap<Due, Token>,
+    /// The position of this client's first waiter.
+    position: u64,
+    /// When that waiter asks again, because the holder's lease ends.
+    look_at: Option<Instant>,
+    is_asking: bool,
+    failures: u32,
+    retry_at: Instant,
+}
+
+/// What is planned for one waiter on one node.
+#[derive(Clone, Copy, Debug, Default)]
+struct PlacePlan {
+    due: Option<Due>,
+    /// When the client may send a full burst of renewals again.
+    idle_at: Instant,
+}
+
+impl PlacePlan {
+    /// Takes the renewal that is due at `now`. Fails with the instant from which it is allowed.
+    ///
+    /// Without a limit, each answer of a node that lies, or whose clock is wrong, could be a reason to ask again.
+    fn take(&mut self, now: Instant, refresh: Duration) -> Result<(), Instant> {
+        self.due = None;
+        let every = PACE.min(refresh / 4);
+        let idle_at = self.idle_at.max(now) + every;
+        if idle_at > now + every * PACE_BURST {
+            return Err(idle_at - every * PACE_BURST);
+        }
+        self.idle_at = idle_at;
+        Ok(())
+    }
+}
+
+fn take_first(all: &mut BTreeMap<Due, Token>, until: Instant) -> Option<Token> {
+    all.first_entry().filter(|first| first.key().0 <= until).map(|first| first.remove())
+}
+
+/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can repeat its schedule.
+fn jitter(token: &Token, salt: u64) -> f64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    for byte in token.as_str().bytes().take(16) {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    }
+    (hash >> 11) as f64 / (1_u64 << 53) as f64
+}
+
+/// How long after a lease or a quarantine ends a waiter asks: clocks are not exact to the millisecond.
+pub const CLOCK_MARGIN: Duration = Duration::from_millis(3);
+
+/// How long the client keeps a timetable without waiters. For so long after a caller had to wait, the next one asks for a place at once.
+pub const LINGER: Duration = Duration::from_secs(1);
+
+/// How many places one request renews. A script with so many keeps a server busy for a millisecond.
+const BATCH: usize = 256;
+
+/// The delay between the requests of two positions in a queue.
+const STAGGER: Duration = Duration::from_millis(20);
+
+/// How often the first waiter polls while the holder uses another library.
+const FOREIGN: Duration = Duration::from_millis(80);
+
+/// Half of the first pause after a failure, and the longest pause.
+const RETRY_LEAST: Duration = Duration::from_millis(10);
+const RETRY_MOST: Duration = Duration::from_secs(1);
+
+/// The shortest time between two renewals of a place in the long run. It is shorter if `refresh` / 4 is.
+const PACE: Duration = Duration::from_millis(20);
+
+/// How many renewals may follow each other at once.
+const PACE_BURST: u32 = 32;
+
+#[cfg(test)]
+mod tests;
