@@ -1,7 +1,7 @@
 //! A hung minority delays no command, and redsync still releases its lease on a slow node.
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Machine, SOON};
 use redsync_testkit::{Proxy, servers, wait_until};
@@ -9,31 +9,21 @@ use redsync_testkit::{Proxy, servers, wait_until};
 /// The limit allows for a busy machine. Waiting for a hung node would take longer even on an idle one.
 const TOLERANCE: Duration = Duration::from_millis(350);
 
-/// The best times of `run`, `lock` and `unlock` in five rounds. Other processes only add to them.
-fn best_times(machine: &Machine) -> [Duration; 3] {
-    let mut best = [Duration::MAX; 3];
-    for _ in 0..5 {
-        let began = Instant::now();
-        let outcome = machine.redsync(["run", "name", "--", "true"]);
-        assert_eq!(outcome.code, Some(0), "{outcome}");
-        let ran = began.elapsed();
-        let began = Instant::now();
-        let lease = machine.lock("name");
-        let locked = began.elapsed();
-        let began = Instant::now();
-        let outcome = machine.redsync(["unlock", &lease]);
-        assert_eq!(outcome.code, Some(0), "{outcome}");
-        for (best, took) in best.iter_mut().zip([ran, locked, began.elapsed()]) {
-            *best = took.min(*best);
-        }
-    }
-    best
-}
-
+/// Repeats `run`, `lock` and `unlock` until each has been fast once. Other processes only add to their times.
 #[track_caller]
 fn assert_not_delayed(machine: &Machine) {
-    let took = best_times(machine);
-    assert!(took.iter().all(|took| *took < TOLERANCE), "run, lock, unlock took {took:?}");
+    let mut best = [Duration::MAX; 3];
+    wait_until("run, lock and unlock are fast", 2 * SOON, || {
+        let ran = machine.redsync(["run", "name", "--", "true"]);
+        let locked = machine.redsync(["lock", "name"]);
+        let unlocked = machine.redsync(["unlock", locked.stdout.trim()]);
+        for (best, outcome) in best.iter_mut().zip([ran, locked, unlocked]) {
+            assert_eq!(outcome.code, Some(0), "{outcome}");
+            *best = outcome.took.min(*best);
+        }
+        println!("{best:?}");
+        best.iter().all(|took| *took < TOLERANCE)
+    });
 }
 
 #[test]

@@ -12,12 +12,12 @@ fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         // The limit ends the command as if the lock were lost.
         let options = "-q --expiry 1s --max-hold 1s --lock-delay 2s mail";
-        let lost = machine.run_sh(options, "exec sleep 60");
         let began = Instant::now();
+        let lost = machine.run_sh(options, "exec sleep 60");
         assert_eq!(lost.code, Some(74), "{lost}");
         let next = machine.run_sh("-q mail", "true");
         assert_eq!(next.code, Some(0), "{next}");
-        assert!(began.elapsed() > Duration::from_millis(1500), "closed for {:?}", began.elapsed());
+        assert!(began.elapsed() > Duration::from_millis(2_900), "closed for {:?}", began.elapsed());
     }
 }
 

@@ -179,10 +179,10 @@ fn run_spares_processes_that_are_older_than_the_command() {
 fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let expiry = Duration::from_secs(2);
+    let expiry = Duration::from_secs(6);
     // The command ignores SIGTERM.
     let script = "trap '' TERM; echo $$ > pid; while :; do sleep 0.02; done";
-    let running = machine.start_sh("--expiry 2s backup", script);
+    let running = machine.start_sh("--expiry 6s backup", script);
     let pid = machine.wait_for_file("pid");
     // No server renews the lock after this.
     servers.iter().for_each(RedisServer::pause);

@@ -50,7 +50,7 @@ fn an_inner_try_reports_that_the_lock_is_taken() {
 #[test]
 fn an_inner_run_may_wait_with_a_limit() {
     let machine = Machine::new();
-    let script = "$redsync run -q backup -- $redsync run --wait 200ms backup -- true";
+    let script = "$redsync run -q backup -- $redsync run --wait 1s backup -- true";
     let outcome = finish(&mut machine.shell(script));
     assert_eq!(outcome.code, Some(75), "{outcome}");
     assert!(outcome.stderr.contains("lock \"backup\" is held by "), "{outcome}");
@@ -60,7 +60,7 @@ fn an_inner_run_may_wait_with_a_limit() {
 fn a_process_that_outlived_its_lock_may_wait_for_it() {
     let machine = Machine::new();
     let _holder = machine.hold("backup");
-    let mut command = machine.command(["run", "-q", "--wait", "300ms", "backup", "--", "true"]);
+    let mut command = machine.command(["run", "-q", "--wait", "1s", "backup", "--", "true"]);
     command.env("REDSYNC_HELD", "[[\"backup\",\"an older token\"]]");
     command.env("REDSYNC_NAME", "backup").env("REDSYNC_TOKEN", "an older token");
     let outcome = finish(&mut command);
@@ -73,7 +73,7 @@ fn redsync_detects_a_deadlock_without_redsync_held() {
     let script = "$redsync run -q backup -- env -u REDSYNC_HELD $redsync run -q backup -- true";
     let outcome = finish(&mut machine.shell(script));
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    let unset = "$redsync run -q backup -- env -u REDSYNC_HELD -u REDSYNC_TOKEN $redsync run -q --wait 100ms backup -- true";
+    let unset = "$redsync run -q backup -- env -u REDSYNC_HELD -u REDSYNC_TOKEN $redsync run -q --wait 1s backup -- true";
     let outcome = finish(&mut machine.shell(unset));
     assert_eq!(outcome.code, Some(75), "{outcome}");
 }

@@ -125,7 +125,7 @@ fn run_keeps_a_renewed_lock_until_a_command_that_it_cannot_end_has_ended() {
     // A second child reports SIGTERM. The lock then has a sixth of its expiry left.
     let teller = "(trap \"echo term > term\" TERM; while :; do sleep 0.02; done) & echo $! > teller;";
     let running = shared.start(&format!(
-        "run -q --expiry 6s backup -- sh -c '{teller} echo $$ > pid; root sh -c \"echo \\$\\$ > child; read line < go\"'"
+        "run -q --expiry 12s backup -- sh -c '{teller} echo $$ > pid; root sh -c \"echo \\$\\$ > child; read line < go\"'"
     ));
     let (teller, child) = (shared.0.wait_for_file("teller"), shared.0.wait_for_file("child"));
     server.pause();

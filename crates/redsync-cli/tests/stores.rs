@@ -95,9 +95,9 @@ fn the_options_of_nodes_are_inherited_with_them() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let machine = Machine::new();
     let inner = |options: &str| {
-        let run = "$redsync run -q --node $here --max-expiry 1s --restart-guard on --expiry 100ms outer";
+        let run = "$redsync run -q --node $here --max-expiry 2s --restart-guard on --expiry 2s --timeout-factor 0.4 outer";
         let script =
-            format!("unset REDSYNC_RESTART_GUARD; {run} -- $redsync run {options} --expiry 2s inner -- true");
+            format!("unset REDSYNC_RESTART_GUARD; {run} -- $redsync run {options} --expiry 8s inner -- true");
         finish(machine.shell(&script).env("here", servers[0].url()).env("there", servers[1].url()))
     };
     let refused = inner("");

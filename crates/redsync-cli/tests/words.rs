@@ -73,7 +73,7 @@ fn conflict_exit_code_sets_the_code_of_a_taken_lock() {
     machine.lock("--owner web-2 job");
     for (arguments, code) in [
         ("run --try -E 9 job true", 9),
-        ("run -E 255 --wait 50ms job true", 255),
+        ("run -E 255 --wait 1s job true", 255),
         ("lock --conflict-exit-code 0 --try job", 0),
         ("run --try job true", 75),
     ] {
@@ -94,7 +94,7 @@ fn quiet_reports_a_taken_lock_only_by_the_exit_code() {
     machine.lock("job");
     for (arguments, code) in [
         ("run -q --try job true", 75),
-        ("run -q --wait 50ms -E 9 job true", 9),
+        ("run -q --wait 1s -E 9 job true", 9),
         ("lock --json -q --try job", 75),
     ] {
         let outcome = machine.redsync(arguments.split(' '));

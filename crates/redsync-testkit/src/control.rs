@@ -16,20 +16,22 @@ impl RedisServer {
     ///
     /// # Panics
     ///
-    /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 2 s.
+    /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 20 s.
     #[track_caller]
     pub fn command(&self, command: &[&str]) -> Reply {
-        match self.try_command(command) {
-            Ok(reply) => reply,
-            Err(error) => panic!("no answer to {command:?} on {}: {error}", self.socket().display()),
-        }
+        self.answer(self.credentials(), command)
     }
 
     /// Like [`command`](Self::command), as another user.
     #[track_caller]
     pub fn command_as(&self, user: &str, password: &str, command: &[&str]) -> Reply {
         let credentials = Credentials { user: Some(user.to_owned()), password: password.to_owned() };
-        match ask(&self.socket(), Some(&credentials), command) {
+        self.answer(Some(&credentials), command)
+    }
+
+    #[track_caller]
+    fn answer(&self, credentials: Option<&Credentials>, command: &[&str]) -> Reply {
+        match ask(&self.socket(), credentials, command, Duration::from_secs(20)) {
             Ok(reply) => reply,
             Err(error) => panic!("no answer to {command:?} on {}: {error}", self.socket().display()),
         }
@@ -43,7 +45,7 @@ impl RedisServer {
     ///
     /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 2 s.
     pub fn try_command(&self, command: &[&str]) -> io::Result<Reply> {
-        ask(&self.socket(), self.credentials(), command)
+        ask(&self.socket(), self.credentials(), command, Duration::from_secs(2))
     }
 
     /// Returns the value of a string key. `None` if there is no such key.
@@ -120,10 +122,15 @@ impl RedisServer {
     }
 }
 
-fn ask(socket: &Path, credentials: Option<&Credentials>, command: &[&str]) -> io::Result<Reply> {
+fn ask(
+    socket: &Path,
+    credentials: Option<&Credentials>,
+    command: &[&str],
+    timeout: Duration,
+) -> io::Result<Reply> {
     let stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     let mut connection = BufReader::new(stream);
 
     if let Some(Credentials { user, password }) = credentials {
@@ -137,5 +144,3 @@ fn ask(socket: &Path, credentials: Option<&Credentials>, command: &[&str]) -> io
     connection.get_mut().write_all(&resp::encode(command))?;
     Reply::read(&mut connection)
 }
-
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

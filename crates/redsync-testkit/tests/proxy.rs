@@ -551,7 +551,8 @@ fn a_dropped_proxy_closes_its_port_connections_and_thread() {
     drop(proxy);
 
     assert!(began.elapsed() < Duration::from_secs(1), "it took {:?}", began.elapsed());
-    assert_eq!(thread_of_proxy(port), None);
+    // The kernel lists a thread for a moment after it was joined.
+    wait_until("the thread has ended", DEADLINE, || thread_of_proxy(port).is_none());
     assert_ends(&mut client, ErrorKind::UnexpectedEof);
     assert_eq!(Client::connect(&address).unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }

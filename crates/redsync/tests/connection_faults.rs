@@ -16,6 +16,10 @@ async fn an_idle_connection_that_the_server_closed_fails_no_request() {
     let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
     let is_closed = |server: &RedisServer| !server.command(&["CLIENT", "LIST"]).text().contains("resp=3");
     wait_until_async("the servers have closed idle connections", || servers.iter().all(is_closed)).await;
+    // The runtime must have seen that: once for its sockets, and once for the connections' tasks.
+    for _ in 0..4 {
+        tokio::task::yield_now().await;
+    }
 
     guard.extend().await.expect("the client reconnects");
     guard.unlock().await.unwrap();

@@ -62,12 +62,13 @@ impl Drop for Work {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
     for stores in Stores::of_each_kind() {
-        // Without renewal, the leader loses its lock.
+        // Without renewal, the leader loses its lock. The allowance for drift is its time to end the work.
         let first = stores
             .client()
             .await
             .election("scheduler")
-            .expiry(Duration::from_millis(400))
+            .expiry(Duration::from_secs(2))
+            .drift_factor(0.25)
             .timeout_factor(0.5)
             .renew(false);
         let second = stores.client().await.election("scheduler");

@@ -409,7 +409,6 @@ fn under_restarts_fences_grow_in_the_order_of_acquisition() {
 }
 
 async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
-    // A slow machine needs most of a second to open so many connections again.
     const CONNECTIONS: usize = 200;
     let servers: Vec<RedisServer> = (0..nodes).map(|_| RedisServer::builder().persistent().start()).collect();
     let is_over = Arc::new(AtomicBool::new(false));
@@ -440,7 +439,13 @@ async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
     }
     let (began, mut restarted) = (SystemClock.now(), 0);
     while SystemClock.now() < began + time {
+        let before = had.lock().unwrap().len();
         sleep(Duration::from_millis(900)).await;
+        // A slow machine needs longer to open so many connections again.
+        while had.lock().unwrap().len() <= before + 10 {
+            assert!(SystemClock.now() < began + time + 6 * DEADLINE, "the clients get the lock again");
+            sleep(Duration::from_millis(10)).await;
+        }
         let server = &servers[restarted % nodes];
         server.kill();
         // The time for which the server is down.
@@ -463,5 +468,4 @@ async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
         panic!("{} was followed by {}", pair[0], pair[1]);
     }
     assert_eq!(had.iter().collect::<BTreeSet<_>>().len(), had.len(), "every fence is unique");
-    assert!(had.len() > 10, "{}", had.len());
 }

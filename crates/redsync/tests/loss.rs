@@ -113,7 +113,9 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
-    let mutex = |number: usize| redsync.mutex(number.to_string()).drift_factor(0.0).expiry(2 * SHORT);
+    let mutex = |number: usize| {
+        redsync.mutex(number.to_string()).drift_factor(0.0).expiry(5 * SHORT).timeout_factor(0.5)
+    };
     let mut guards = Vec::new();
     for number in 0..40 {
         guards.push(mutex(number).lock().await.unwrap());
@@ -121,7 +123,8 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
     let began = std::time::Instant::now();
     let (mut compared, mut renewals) = (0, 0);
 
-    while began.elapsed() < 6 * SHORT {
+    while compared <= 400 || renewals == 0 {
+        assert!(began.elapsed() < DEADLINE, "{compared} comparisons, {renewals} renewals meanwhile");
         for guard in &guards {
             let before = guard.valid_until();
             let mut server_times: Vec<i64> = servers.iter().map(|s| s.pttl(guard.name().as_str())).collect();
@@ -139,8 +142,6 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
         }
         tokio::task::yield_now().await;
     }
-
-    assert!(compared > 400 && renewals > 0, "{compared} comparisons, {renewals} renewals meanwhile");
 }
 
 #[tokio::test(flavor = "multi_thread")]

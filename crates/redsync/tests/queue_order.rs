@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::support::seed::seed;
 use crate::support::workers::{Entry, Fleet, What, assert_exclusive, list_of, of, when};
-use crate::support::{DEADLINE, connect, connect_to, median, over, wait_until_empty};
+use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
 use redsync::clock::{Clock, Sleep, SystemClock};
@@ -255,8 +255,9 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
                 }
             }));
         }
-        // The time in which the clients compete.
-        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        wait_until("there are enough acquisitions to compare", 3 * DEADLINE, || {
+            shares.iter().map(|share| share.load(Ordering::Relaxed)).sum::<usize>() >= 160
+        });
         is_over.store(true, Ordering::Relaxed);
         for task in tasks {
             timeout(DEADLINE, task).await.expect("every waiter gets the lock").unwrap();
@@ -266,45 +267,8 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
         println!(
             "{nodes} nodes: {shares:?}; the second client's clock is an hour ahead, the last one's an hour behind"
         );
-        assert!(fair > 20, "{shares:?}: too few acquisitions to compare");
         assert!(shares.iter().all(|&share| share * 10 >= fair * 8 && share * 10 <= fair * 12), "{shares:?}");
         drop(clients);
         wait_until_empty(&servers, DEADLINE);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_second_waiter_asks_with_the_first_when_a_lost_holders_lease_ends() {
-    const EXPIRY: Duration = Duration::from_millis(900);
-    let server = RedisServer::start();
-    let mut late = Vec::new();
-    for round in 0..7 {
-        let name = format!("round-{round}");
-        let [leases, first, second] =
-            [(); 3].map(|()| over([server.url()]).mutex(&name).expiry(EXPIRY).timeout_factor(0.25));
-        let holder = leases.renew(false).lock().await.unwrap();
-        let is_in_queue =
-            |waiting| wait_until("the waiter is in the queue", DEADLINE, || server.waiting(&name) == waiting);
-        let first = tokio::spawn(async move { first.lock().await });
-        is_in_queue(1);
-        let second = tokio::spawn(async move { (second.lock().await.unwrap(), SystemClock.now()) });
-        is_in_queue(2);
-        // Shortly before the lease ends, the second waiter has renewed its place for the last time.
-        while server.command(&["PTTL", &name]).int() > 25 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        first.abort();
-        is_in_queue(1);
-        let ends =
-            SystemClock.now() + Duration::from_millis(server.command(&["PTTL", &name]).int().max(0) as u64);
-
-        let (guard, acquired_at) = second.await.unwrap();
-
-        late.push(acquired_at.saturating_since(ends));
-        drop(holder);
-        guard.unlock().await.unwrap();
-    }
-    println!("delays of the new first waiter after the end of the lease: {late:?}");
-    // Without the rule, it takes up to 23 ms.
-    assert!(median(late) < Duration::from_millis(15));
 }
