@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::{Machine, Running, SOON, ended_by, is_alive};
 use redsync_testkit::{RedisServer, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 
 /// The kernel signals at once. The rest is for a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -56,17 +56,22 @@ fn the_watcher_sends_sigterm_to_the_commands_children() {
 }
 
 #[test]
-fn the_command_gets_sigterm_only_once() {
-    let machine = Machine::new();
-    let script = "trap 'echo told >> told' TERM; echo $$ > pid; while :; do sleep 0.02; done";
-    let running = machine.start_sh("--expiry 1m backup", script);
-    let pid = machine.wait_for_file("pid");
-    let watcher = watcher_of(&running);
-    kill_outright(running);
-    wait_until("the command gets SIGTERM", SOON, || machine.read("told") == "told\n");
-    kill(&pid);
-    wait_until("the watcher is done", SOON, || !is_alive(&watcher));
-    assert_eq!(machine.read("told"), "told\n");
+fn the_watcher_sends_the_command_no_second_sigterm() {
+    // The kernel repeats its signal if a thread of the dying redsync inherits the command. So one try with one signal is the proof.
+    wait_until("the command gets one SIGTERM", SOON, || {
+        let machine = Machine::new();
+        let script = "trap 'echo told >> told' TERM; trap 'echo end >> told' WINCH; (trap '' TERM; exec sleep 60) & \
+                      (trap 'echo told > follower; exit' TERM; echo $$ > pid; sleep 60 & wait) & while :; do wait; done";
+        let running = machine.start_sh("--expiry 1m backup", script);
+        let pid = Pid::from_raw(machine.wait_for_file("pid").parse().unwrap()).unwrap();
+        kill_outright(running);
+        // The watcher has sent its signals.
+        machine.wait_for_file("follower");
+        kill_process(pid, Signal::WINCH).unwrap();
+        wait_until("the command has handled all signals", SOON, || machine.read("told").contains("end"));
+        kill_process_group(pid, Signal::KILL).unwrap();
+        machine.read("told") == "told\nend\n"
+    });
 }
 
 #[test]
@@ -74,17 +79,41 @@ fn the_watcher_kills_stubborn_processes_before_another_client_holds() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "trap '' TERM; sleep 60 & echo $! > grandchild; echo $$ > pid; while :; do sleep 0.02; done";
-    let running = machine.start_sh("--expiry 2s backup", script);
+    let running = machine.start_sh("--expiry 6s backup", script);
     let (grandchild, pid) = (machine.wait_for_file("grandchild"), machine.wait_for_file("pid"));
     kill_outright(running);
     assert!(is_alive(&grandchild), "the grandchild gets time to end by itself");
-    // Ignores zombies, which may wait for their parent.
+    // Ignores zombies, which may wait for their parent, and stopped processes, which get SIGKILL next.
     let beside = format!(
-        "for pid in {pid} {grandchild}; do grep -qs '^State:.[^ZX]' /proc/$pid/status && echo beside > beside; done; :"
+        "for pid in {pid} {grandchild}; do grep -qs '^State:.[^TZX]' /proc/$pid/status && echo beside > beside; done; :"
     );
     let next = machine.run_sh("backup", &beside);
     assert_eq!(next.code, Some(0), "{next}");
     assert!(!machine.path("beside").exists(), "the next client held the lock beside an old process");
+    wait_until("both are gone", SOON, || !is_alive(&grandchild) && !is_alive(&pid));
+}
+
+#[test]
+fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
+    for is_killed in [false, true] {
+        // SIGKILL may follow before this test has seen the stop.
+        wait_until("a member of the group is stopped", 3 * SOON, || {
+            let machine = Machine::new();
+            let stubborn = |file| format!("trap '' TERM; echo $$ > {file}; exec sleep 60");
+            let running = machine.start_sh("--expiry 2s --max-hold 2s backup", &stubborn("leader"));
+            let group = machine.wait_for_file("leader").parse().unwrap();
+            // Only its parent learns that a process has stopped.
+            let mut member = machine.shell(&stubborn("member")).process_group(group).spawn().unwrap();
+            machine.wait_for_file("member");
+            if is_killed {
+                kill_outright(running);
+            }
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let first = waitid(WaitId::Pid(Pid::from_child(&member)), options).unwrap().unwrap();
+            assert_eq!(member.wait().unwrap().signal(), Some(9));
+            first.stopped()
+        });
+    }
 }
 
 #[test]

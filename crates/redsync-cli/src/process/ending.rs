@@ -60,6 +60,7 @@ pub(crate) async fn end(
             }
             signal = signals.next() => job.forward(signal),
             () = &mut grace, if !is_killed => {
+                tree.group.freeze();
                 // Checked before the signal, because processes may end quickly after it.
                 unreached = tree.out_of_reach();
                 tree.send(Signal::KILL);

@@ -23,6 +23,13 @@ impl Group {
         let _ = kill_process_group(self.leader, signal);
     }
 
+    /// Stops the members' work at once. Call this at the deadline, before SIGKILL.
+    ///
+    /// SAFETY RULE (protocol §11): the search for other processes must come before SIGKILL, and may outlast the lock on a busy machine.
+    pub(crate) fn freeze(self) {
+        self.send(Signal::STOP);
+    }
+
     /// Sends a signal to all members but the leader.
     pub(crate) fn send_to_followers(self, signal: Signal) {
         for member in self.members().filter(|member| member.pid != self.leader) {
