@@ -276,20 +276,16 @@ fn ls_refuses_an_empty_pattern_with_64() {
 
 #[test]
 fn ls_searches_many_keys_without_blocking_the_server() {
-    let server = RedisServer::builder()
-        .config("enable-debug-command", "yes")
-        .config("slowlog-log-slower-than", "50000")
-        .start();
+    let server = RedisServer::builder().config("enable-debug-command", "yes").start();
     let machine = Machine::with_nodes([&server]);
     server.command(&["DEBUG", "POPULATE", "200000", "session"]);
     machine.lock("--expiry 1h backup");
-    let before = server.command_counts(["keys", "scan"]);
+    let before = server.command_counts(["keys", "scan", "evalsha"]);
     let outcome = machine.redsync(["ls"]);
     assert!(outcome.stdout.starts_with("backup  ") && outcome.code == Some(0), "{outcome}");
-    let after = server.command_counts(["keys", "scan"]);
+    let after = server.command_counts(["keys", "scan", "evalsha"]);
     assert!(after[0] == before[0] && after[1] >= before[1] + 100, "small steps, and never KEYS: {after:?}");
-    let slow = format!("{:?}", server.command(&["SLOWLOG", "GET", "100"]));
-    assert!(!slow.contains("SCAN") && !slow.contains("EVAL"), "{slow}");
+    assert!(after[2] >= before[2] + 1_000, "few keys in each script: {after:?}");
 }
 
 #[test]

@@ -191,6 +191,8 @@ fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
                 Some(75) => refused += 1,
                 _ => assert_eq!(rival.code, Some(0), "{rival}"),
             }
+            // Leaves the processors to other tests. A lease that ended would stay free for longer.
+            std::thread::sleep(std::time::Duration::from_millis(100));
         }
         let outcome = running.outcome();
         assert_eq!(outcome.code, Some(0), "{outcome}");
