@@ -95,15 +95,21 @@ fn the_watcher_kills_stubborn_processes_before_another_client_holds() {
 
 #[test]
 fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
-    for is_killed in [false, true] {
+    for (is_killed, is_outside) in [(false, false), (true, false), (true, true)] {
         // SIGKILL may follow before this test has seen the stop.
-        wait_until("a member of the group is stopped", 3 * SOON, || {
+        wait_until("a process of the command is stopped", 3 * SOON, || {
             let machine = Machine::new();
-            let stubborn = |file| format!("trap '' TERM; echo $$ > {file}; exec sleep 60");
+            let stubborn = |file| format!("trap '' TERM; echo $$ $REDSYNC_TOKEN > {file}; exec sleep 60");
             let running = machine.start_sh("--expiry 2s --max-hold 2s backup", &stubborn("leader"));
-            let group = machine.wait_for_file("leader").parse().unwrap();
-            // Only its parent learns that a process has stopped.
-            let mut member = machine.shell(&stubborn("member")).process_group(group).spawn().unwrap();
+            let leader = machine.wait_for_file("leader");
+            let (group, token) = leader.split_once(' ').unwrap();
+            // Only its parent learns that a process has stopped. The token makes it one of the command's.
+            let mut member = machine.shell(&stubborn("member"));
+            let member = match is_outside {
+                true => member.env("REDSYNC_TOKEN", token),
+                false => member.process_group(group.parse().unwrap()),
+            };
+            let mut member = member.spawn().unwrap();
             machine.wait_for_file("member");
             if is_killed {
                 kill_outright(running);

@@ -36,7 +36,7 @@ pub(crate) async fn end(
     held.send_deadline();
     tree.send(Signal::TERM);
     // A stopped process handles SIGTERM only after SIGCONT.
-    tree.send(Signal::CONT);
+    let outside = tree.send(Signal::CONT);
     let mut grace = pin!(grace(guards, margins));
     let mut loss_timeout = pin!(async {
         // As long as one lock is held, waiting protects what it is for.
@@ -60,7 +60,7 @@ pub(crate) async fn end(
             }
             signal = signals.next() => job.forward(signal),
             () = &mut grace, if !is_killed => {
-                tree.group.freeze();
+                tree.group.freeze(&outside);
                 // Checked before the signal, because processes may end quickly after it.
                 unreached = tree.out_of_reach();
                 tree.send(Signal::KILL);

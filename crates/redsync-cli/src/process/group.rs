@@ -8,7 +8,7 @@ use rustix::process::{
     Pid, Signal, kill_process, kill_process_group, test_kill_process, test_kill_process_group,
 };
 
-use crate::process::processes::Process;
+use crate::process::processes::{Identity, Process};
 
 /// The process group that the command leads.
 #[derive(Clone, Copy, Debug)]
@@ -23,11 +23,14 @@ impl Group {
         let _ = kill_process_group(self.leader, signal);
     }
 
-    /// Stops the members' work at once. Call this at the deadline, before SIGKILL.
+    /// Stops the work of the members, and of the processes `outside` that an earlier search found. Call this at the deadline, before SIGKILL.
     ///
     /// SAFETY RULE (protocol §11): the search for other processes must come before SIGKILL, and may outlast the lock on a busy machine.
-    pub(crate) fn freeze(self) {
+    pub(crate) fn freeze(self, outside: &[Identity]) {
         self.send(Signal::STOP);
+        for process in outside.iter().filter_map(Process::still) {
+            let _ = kill_process(process.pid, Signal::STOP);
+        }
     }
 
     /// Sends a signal to all members but the leader.

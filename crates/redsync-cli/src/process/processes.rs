@@ -70,6 +70,11 @@ impl Process {
         found
     }
 
+    /// The process with this identity, if it still runs. Another one may have its pid by now.
+    pub(crate) fn still(&(pid, started): &Identity) -> Option<Self> {
+        Self::of(pid).filter(|process| process.started == started && !process.is_zombie())
+    }
+
     pub(crate) fn identity(&self) -> Identity {
         (self.pid, self.started)
     }

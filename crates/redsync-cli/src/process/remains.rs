@@ -28,7 +28,7 @@ pub(crate) const NO_TOKEN: RandomDigits = [0; 40];
 pub(crate) struct Remains {
     redsync: Option<Pid>,
     token: RandomDigits,
-    known: Vec<Identity>,
+    pub(crate) known: Vec<Identity>,
 }
 
 impl Remains {
@@ -58,10 +58,7 @@ impl Remains {
 
     /// True if all processes that were found have ended.
     pub(crate) fn are_gone(&self) -> bool {
-        let lives = |(pid, started): &Identity| {
-            Process::of(*pid).is_some_and(|process| process.started == *started && !process.is_zombie())
-        };
-        !self.known.iter().any(lives)
+        self.known.iter().find_map(Process::still).is_none()
     }
 }
 

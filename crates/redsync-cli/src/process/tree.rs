@@ -37,14 +37,15 @@ impl Others {
 }
 
 impl Tree {
-    /// Sends a signal to all processes that redsync may signal.
-    pub(crate) fn send(&self, signal: Signal) {
+    /// Sends a signal to all processes that redsync may signal. Returns those outside the group.
+    pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
         // Searches first, because the descendants of a group member lose their link when it ends.
         let outside = self.outside();
         self.group.send(signal);
-        for process in outside {
+        for process in &outside {
             let _ = kill_process(process.pid, signal);
         }
+        outside.iter().map(Process::identity).collect()
     }
 
     /// True if no process is left.

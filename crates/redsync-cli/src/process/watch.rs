@@ -256,7 +256,7 @@ fn end(command: Group, remains: &mut Remains, deadline: Instant) {
     }
     // After the deadline, another client may hold the lock. Sends no SIGCONT first, so that stopped processes
     // cannot run on.
-    command.freeze();
+    command.freeze(&remains.known);
     for _ in 0..KILLS {
         // Searches first, because the descendants of a process lose their link when it ends.
         let outside = remains.find(command);
