@@ -89,7 +89,9 @@ impl Queue {
             Push::EndsWithRelease => {}
             Push::Unwanted => return false,
             Push::Stale | Push::Unconfirmed => {
-                self.plan(core.clock.now(), |timetable, now| timetable.ask_by(&grant.token, index, now));
+                let now = core.clock.now();
+                self.timetable.lock().ask_by(&grant.token, index, now);
+                self.driver.look_by(now);
                 self.settle(core, &waiting);
             }
         }
@@ -98,16 +100,16 @@ impl Queue {
 
     /// Handles the push of node `index` that the lock is free.
     pub(super) fn freed(&self, index: usize, now: Instant) {
-        self.plan(now, |timetable, now| timetable.freed(index, now));
+        self.timetable.lock().freed(index, now);
+        self.driver.look_by(now);
     }
 
     /// Handles the end of the connection to node `index`. Waiters propose a fence of `later` or more, because the node may have lost its
     /// counter.
     pub(super) fn interrupted(&self, index: usize, now: Instant, later: Ticket) {
-        self.plan(now, |timetable, now| {
-            timetable.known().for_each(|waiting| waiting.leases.propose(later));
-            timetable.interrupted(index, now);
-        });
+        self.known().iter().for_each(|waiting| waiting.leases.propose(later));
+        self.timetable.lock().interrupted(index, now);
+        self.driver.look_by(now);
     }
 
     /// Makes sure that a task renews the places. Returns false if there is no runtime, or if the caller's has ended.
@@ -118,9 +120,9 @@ impl Queue {
     }
 
     /// Changes the timetable, and wakes the task if it would look too late.
-    fn plan(&self, now: Instant, change: impl FnOnce(&mut Timetable<Arc<Waiting>>, Instant)) {
+    fn plan(&self, now: Instant, change: impl FnOnce(&mut Timetable<Arc<Waiting>>)) {
         let mut timetable = self.timetable.lock();
-        change(&mut timetable, now);
+        change(&mut timetable);
         let next = timetable.next_look(now);
         drop(timetable);
         self.driver.look_by(next.unwrap_or(now));
@@ -191,7 +193,7 @@ impl Queue {
                 }
             }
         }
-        self.plan(now, |timetable, now| {
+        self.plan(now, |timetable| {
             for ((asked, _), placed) in answers {
                 timetable.correct(&asked.token, now, |ticket, drawn| core.tickets.correction(ticket, drawn));
                 timetable.placed(index, asked, *placed, entered.ask_within, now);
@@ -219,7 +221,7 @@ impl Queue {
         parts.iter().for_each(|(asked, number)| asked.waiter.leases.failed(index, *number, &error));
         let needs_remedy = error.remedy().is_some();
         self.views.lock()[index].refused(error, sent);
-        self.plan(now, |timetable, now| {
+        self.plan(now, |timetable| {
             timetable.failed(index, parts.iter().map(|(asked, _)| asked), now);
             if request.is_yielding() {
                 parts.iter().for_each(|(asked, _)| timetable.yielded(&asked.token, true));
