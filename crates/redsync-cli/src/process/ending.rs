@@ -6,12 +6,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use redsync::clock::{Clock, SystemClock};
+use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Guards, Lost};
 use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
 use crate::process::child::{Child, MAX_POLL};
+use crate::process::freezer::Freezer;
 use crate::process::group::named;
 use crate::process::job::Job;
 use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
@@ -34,10 +35,17 @@ pub(crate) async fn end(
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
     held.send_deadline();
-    tree.send(Signal::TERM);
-    // A stopped process handles SIGTERM only after SIGCONT.
-    let outside = tree.send(Signal::CONT);
-    let mut grace = pin!(grace(guards, margins));
+    // A late renewal does not move this. Otherwise a command that ignores SIGTERM would keep the lock.
+    let deadline = in_time.then(|| guards.valid_until() - margins.kill);
+    let freezer = deadline.map(|deadline| Freezer::at(deadline, tree.group));
+    let outside = tree.outside();
+    freezer.iter().for_each(|freezer| freezer.include(&outside));
+    tree.group.send_with(&outside, Signal::TERM);
+    if deadline.is_none_or(|deadline| SystemClock.now() < deadline) {
+        // A stopped process handles SIGTERM only after SIGCONT.
+        tree.group.send_with(&outside, Signal::CONT);
+    }
+    let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
         // As long as one lock is held, waiting protects what it is for.
         for guard in guards {
@@ -60,16 +68,16 @@ pub(crate) async fn end(
             }
             signal = signals.next() => job.forward(signal),
             () = &mut grace, if !is_killed => {
-                tree.group.freeze(&outside);
+                tree.group.send_with(&outside, Signal::STOP);
                 // Checked before the signal, because processes may end quickly after it.
                 unreached = tree.out_of_reach();
-                tree.send(Signal::KILL);
+                tree.kill(&outside);
                 is_killed = true;
             }
             // Repeats SIGKILL, because the first one misses a process that starts outside the group at that
             // moment.
             () = sleep(pause), if is_killed => {
-                tree.send(Signal::KILL);
+                tree.kill(&outside);
                 // The remaining processes wait for a disk, or redsync may not signal them. That may last for
                 // hours.
                 pause = (pause * 2).min(MAX_KILL_INTERVAL);
@@ -105,13 +113,9 @@ pub(crate) async fn end(
 }
 
 /// The time from SIGTERM to SIGKILL.
-async fn grace(guards: &Guards, margins: Margins) {
-    if !guards.is_valid() {
-        // The lock is lost, so another client may hold it already.
-        return sleep(TERM_GRACE).await;
-    }
-    // A late renewal does not extend this time. Otherwise a command that ignores SIGTERM would keep the lock.
-    let end = guards.valid_until() - margins.kill;
+async fn grace(guards: &Guards, margins: Margins, deadline: Option<Instant>) {
+    // If the lock is lost, another client may hold it already.
+    let Some(end) = deadline else { return sleep(TERM_GRACE).await };
     tokio::select! {
         () = SystemClock.sleep_until(end) => {}
         () = until_left(guards, margins.kill) => {}

@@ -23,14 +23,16 @@ impl Group {
         let _ = kill_process_group(self.leader, signal);
     }
 
-    /// Stops the work of the members, and of the processes `outside` that an earlier search found. Call this at the deadline, before SIGKILL.
-    ///
-    /// SAFETY RULE (protocol §11): the search for other processes must come before SIGKILL, and may outlast the lock on a busy machine.
-    pub(crate) fn freeze(self, outside: &[Identity]) {
-        self.send(Signal::STOP);
-        for process in outside.iter().filter_map(Process::still) {
-            let _ = kill_process(process.pid, Signal::STOP);
-        }
+    /// Sends a signal to the members, and to processes `outside` that a search has found.
+    pub(crate) fn send_with(self, outside: &[Identity], signal: Signal) {
+        self.send(signal);
+        send_to(outside, signal);
+    }
+
+    /// Does the same with SIGKILL. SIGCONT follows, because su and sudo stop when their child does, and may be immune to SIGKILL.
+    pub(crate) fn kill_with(self, outside: &[Identity]) {
+        self.send_with(outside, Signal::KILL);
+        self.send_with(outside, Signal::CONT);
     }
 
     /// Sends a signal to all members but the leader.
@@ -76,6 +78,13 @@ impl Group {
 
     fn members(self) -> impl Iterator<Item = Process> {
         Process::all().filter(move |process| process.group == Some(self.leader) && !process.is_zombie())
+    }
+}
+
+/// Sends a signal to those of `processes` that still run.
+pub(crate) fn send_to(processes: &[Identity], signal: Signal) {
+    for process in processes.iter().filter_map(Process::still) {
+        let _ = kill_process(process.pid, signal);
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod child;
 pub(crate) mod ending;
 pub(crate) mod environment;
+pub(crate) mod freezer;
 pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod nesting;

@@ -43,17 +43,19 @@ impl Remains {
         // redsync by exec(2).
         let Some(leader) = all.iter().find(|process| process.pid == command.leader) else { return };
         let is_inherited = |process: &Process| process.parent == self.redsync && is_later(process, leader);
-        self.known = outside(command, &all, |process| self.redsync.is_some() && is_inherited(process));
+        // What it knows stays, because redsync may have died since it asked for this look.
+        self.known = outside(command, &all, |process| {
+            self.known.contains(&process.identity()) || self.redsync.is_some() && is_inherited(process)
+        });
     }
 
     /// Finds the remaining processes after redsync's death.
-    pub(crate) fn find(&mut self, command: Group) -> Vec<Process> {
+    pub(crate) fn find(&mut self, command: Group) -> &[Identity] {
         let all: Vec<Process> = Process::all().collect();
-        let ids = outside(command, &all, |process| {
+        self.known = outside(command, &all, |process| {
             self.known.contains(&process.identity()) || has_in_environment(process.pid, &self.token)
         });
-        self.known.clone_from(&ids);
-        all.into_iter().filter(|process| ids.contains(&process.identity())).collect()
+        &self.known
     }
 
     /// True if all processes that were found have ended.
@@ -99,7 +101,28 @@ pub(crate) fn has_other_rights(pid: Pid) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::CommandExt;
+    use std::process::Command;
+
     use super::*;
+
+    #[test]
+    fn a_look_after_the_death_of_redsync_forgets_no_process() {
+        let mut children =
+            [(); 2].map(|()| Command::new("sleep").arg("60").process_group(0).spawn().unwrap());
+        let [leader, orphan] = children.each_ref().map(Pid::from_child);
+        let mut remains = Remains::new(None, NO_TOKEN);
+        remains.known.push(Process::of(orphan).unwrap().identity());
+
+        remains.look(Group { leader });
+
+        let is_forgotten = remains.are_gone();
+        for child in &mut children {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+        assert!(!is_forgotten);
+    }
 
     #[test]
     fn the_larger_pid_is_later_within_one_clock_tick() {

@@ -5,7 +5,7 @@
 //! becomes a child of redsync. So all these processes are descendants of redsync. On other systems, or
 //! without /proc, redsync only knows the group.
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, getpid};
 
 use crate::process::group::{Group, is_forbidden};
 use crate::process::processes::{Identity, Process};
@@ -37,15 +37,10 @@ impl Others {
 }
 
 impl Tree {
-    /// Sends a signal to all processes that redsync may signal. Returns those outside the group.
-    pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
+    /// Sends SIGKILL to all processes that redsync may signal, among them those that it has `known` outside the group.
+    pub(crate) fn kill(&self, known: &[Identity]) {
         // Searches first, because the descendants of a group member lose their link when it ends.
-        let outside = self.outside();
-        self.group.send(signal);
-        for process in &outside {
-            let _ = kill_process(process.pid, signal);
-        }
-        outside.iter().map(Process::identity).collect()
+        self.group.kill_with(&[known, &self.outside()].concat());
     }
 
     /// True if no process is left.
@@ -59,17 +54,17 @@ impl Tree {
     /// All running processes, without zombies.
     pub(crate) fn living(&self) -> Vec<Pid> {
         let outside = self.outside();
-        self.group.living().into_iter().chain(outside.iter().map(|process| process.pid)).collect()
+        self.group.living().into_iter().chain(outside.iter().map(|(pid, _)| *pid)).collect()
     }
 
     /// The running processes that redsync may not signal.
     pub(crate) fn out_of_reach(&self) -> Vec<Pid> {
-        let outside = self.outside().into_iter().map(|process| process.pid).filter(|pid| is_forbidden(*pid));
+        let outside = self.outside().into_iter().map(|(pid, _)| pid).filter(|pid| is_forbidden(*pid));
         self.group.out_of_reach().into_iter().chain(outside).collect()
     }
 
     /// The running processes outside the group.
-    fn outside(&self) -> Vec<Process> {
+    pub(crate) fn outside(&self) -> Vec<Identity> {
         let all: Vec<Process> = Process::all().collect();
         let is_root = |process: &Process| {
             process.group == Some(self.group.leader)
@@ -77,7 +72,7 @@ impl Tree {
         };
         let mut found = Process::below(&all, is_root);
         found.retain(|process| process.group != Some(self.group.leader) && !process.is_zombie());
-        found
+        found.iter().map(Process::identity).collect()
     }
 }
 

@@ -20,12 +20,12 @@ use std::time::Duration;
 use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use crate::exit::Exit;
-use crate::process::group::Group;
+use crate::process::freezer::Freezer;
+use crate::process::group::{Group, send_to};
 use crate::process::orphans::Orphans;
-use crate::process::processes::Process;
 use crate::process::remains::{NO_TOKEN, Remains, has_other_rights};
 use crate::report::Report;
 
@@ -202,7 +202,7 @@ fn end_just_started(remains: &mut Remains, deadline: Instant) {
     // No other process is in this group.
     let own = Group { leader: getpid() };
     for _ in 0..KILLS {
-        send(&remains.find(own), Signal::KILL);
+        send_to(remains.find(own), Signal::KILL);
         sleep(POLL);
     }
 }
@@ -238,8 +238,11 @@ fn read_word(pipe: &mut impl Read) -> Option<u64> {
 
 /// Sends SIGTERM, and SIGKILL at the deadline to the remaining processes.
 fn end(command: Group, remains: &mut Remains, deadline: Instant) {
+    let freezer = Freezer::at(deadline, command);
+    freezer.include(&remains.known);
     if SystemClock.now() < deadline {
         let outside = remains.find(command);
+        freezer.include(outside);
         // The kernel has sent SIGTERM to the leader, and some programs treat a second one as an order to
         // hurry. The kernel does not send it to a process that has changed its user.
         if has_other_rights(command.leader) {
@@ -247,31 +250,24 @@ fn end(command: Group, remains: &mut Remains, deadline: Instant) {
         } else {
             command.send_to_followers(Signal::TERM);
         }
-        send(&outside, Signal::TERM);
-        command.send(Signal::CONT);
-        send(&outside, Signal::CONT);
+        send_to(outside, Signal::TERM);
+        // After the deadline, another client may hold the lock, so stopped processes must not run on.
+        if SystemClock.now() < deadline {
+            command.send_with(outside, Signal::CONT);
+        }
         while SystemClock.now() < deadline && !(command.is_empty() && remains.are_gone()) {
             sleep(POLL);
         }
     }
-    // After the deadline, another client may hold the lock. Sends no SIGCONT first, so that stopped processes
-    // cannot run on.
-    command.freeze(&remains.known);
+    command.send_with(&remains.known, Signal::STOP);
     for _ in 0..KILLS {
         // Searches first, because the descendants of a process lose their link when it ends.
         let outside = remains.find(command);
-        command.send(Signal::KILL);
-        send(&outside, Signal::KILL);
+        command.kill_with(outside);
         if outside.is_empty() {
             return;
         }
         sleep(POLL);
-    }
-}
-
-fn send(processes: &[Process], signal: Signal) {
-    for process in processes {
-        let _ = kill_process(process.pid, signal);
     }
 }
 
