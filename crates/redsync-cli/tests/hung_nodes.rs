@@ -6,23 +6,22 @@ use std::time::Duration;
 use crate::support::{Machine, SOON};
 use redsync_testkit::{Proxy, servers, wait_until};
 
-/// The limit allows for a busy machine. Waiting for a hung node would take longer even on an idle one.
-const TOLERANCE: Duration = Duration::from_millis(350);
-
 /// Repeats `run`, `lock` and `unlock` until each has been fast once. Other processes only add to their times.
 #[track_caller]
 fn assert_not_delayed(machine: &Machine) {
-    let mut best = [Duration::MAX; 3];
+    let mut was_fast = [false; 3];
     wait_until("run, lock and unlock are fast", 2 * SOON, || {
+        // Grows with the machine's load. On an idle one, waiting for a hung node takes longer.
+        let limit = Duration::from_millis(250) + 4 * machine.redsync(["--version"]).took;
         let ran = machine.redsync(["run", "name", "--", "true"]);
         let locked = machine.redsync(["lock", "name"]);
         let unlocked = machine.redsync(["unlock", locked.stdout.trim()]);
-        for (best, outcome) in best.iter_mut().zip([ran, locked, unlocked]) {
+        for (was_fast, outcome) in was_fast.iter_mut().zip([ran, locked, unlocked]) {
             assert_eq!(outcome.code, Some(0), "{outcome}");
-            *best = outcome.took.min(*best);
+            println!("{:?} of {limit:?}", outcome.took);
+            *was_fast |= outcome.took < limit;
         }
-        println!("{best:?}");
-        best.iter().all(|took| *took < TOLERANCE)
+        was_fast == [true; 3]
     });
 }
 

@@ -196,7 +196,10 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
         outcome.stderr.contains("could not be renewed in time, so redsync ended the command: no quorum"),
         "{outcome}"
     );
-    assert!(outcome.stderr.contains("did not answer within"), "{outcome}");
+    assert!(
+        ["did not answer within", "sends nothing within"].iter().any(|why| outcome.stderr.contains(why)),
+        "{outcome}"
+    );
 }
 
 #[test]

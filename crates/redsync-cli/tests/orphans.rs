@@ -154,11 +154,13 @@ fn the_watcher_ends_an_orphan_without_environment_that_it_saw_at_a_renewal() {
     let script = "(setsid env -i sh -c 'echo $$ > outside; exec sleep 60' &); exec sleep 60";
     let running = machine.start_sh("--expiry 1s backup", script);
     let outside = machine.wait_for_file("outside");
-    // Waits for two renewals: each one raises the remaining time.
-    for _ in 0..2 {
+    // Waits for three renewals: each one raises the remaining time.
+    for _ in 0..3 {
         wait_until("the lease is due for renewal", SOON, || server.pttl("backup") < 750);
         wait_until("redsync renews the lease", SOON, || server.pttl("backup") > 850);
     }
+    let status = format!("/proc/{}/status", watcher_of(&running));
+    wait_until("the watcher has looked", SOON, || fs::read_to_string(&status).unwrap().contains("State:\tS"));
     kill_outright(running);
     wait_until("it is gone", SOON, || !is_alive(&outside));
 }

@@ -11,7 +11,7 @@ use crate::support::{DEADLINE, connect_to, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Redsync};
 use redsync_testkit::{RedisServer, wait_until};
-use rustix::net::{getpeername, sockopt};
+use rustix::net::{getpeername, getsockname, sockopt};
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 /// A twentieth of the default expiry, 8 s.
@@ -423,6 +423,8 @@ fn socket_connected_to(port: u16) -> OwnedFd {
     let opened =
         numbers.filter_map(|number| pidfd_getfd(&this_process, number, PidfdGetfdFlags::empty()).ok());
     let mut sockets: Vec<OwnedFd> = opened.filter(is_wanted).collect();
+    // Another test that searches has second descriptors, too.
+    sockets.dedup_by_key(|socket| getsockname(socket).unwrap());
     assert_eq!(sockets.len(), 1, "connections to port {port}");
     sockets.remove(0)
 }

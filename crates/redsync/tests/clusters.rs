@@ -159,7 +159,7 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
             let mutex = connect(&cluster).await.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
             let (held, is_over) = (Arc::clone(&held), Arc::clone(&is_over));
             clients.push(tokio::spawn(async move {
-                let mut acquired = 0;
+                let (mut acquired, mut slow) = (0, 0);
                 while !is_over.load(Ordering::Relaxed) {
                     let guard = mutex.lock().await.expect("the slot moves, but the cluster is up");
                     assert!(!held.swap(true, Ordering::SeqCst), "two clients hold {:?}", mutex.name());
@@ -168,11 +168,12 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
                     match guard.unlock().await {
                         Ok(()) => acquired += 1,
                         // Requests wait until the slot has moved, and a busy machine may take long for that.
-                        Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => {}
+                        Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => slow += 1,
                         Err(error) => panic!("the lease did not move with the slot: {error}"),
                     }
                 }
-                acquired
+                assert!(acquired > 5);
+                slow
             }));
         }
     }
@@ -181,9 +182,11 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
         cluster.move_slot(slot, another(cluster.owner(slot)));
     }
     is_over.store(true, Ordering::Relaxed);
+    let mut slow = 0;
     for client in clients {
-        assert!(client.await.unwrap() > 5);
+        slow += client.await.unwrap();
     }
+    assert!(slow < 10, "{slow} releases timed out in 30 moves");
 }
 
 #[tokio::test(flavor = "multi_thread")]

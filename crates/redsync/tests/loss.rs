@@ -121,10 +121,12 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
         guards.push(mutex(number).lock().await.unwrap());
     }
     let began = std::time::Instant::now();
-    let (mut compared, mut renewals) = (0, 0);
+    let first_ends: Vec<Instant> = guards.iter().map(Guard::valid_until).collect();
+    // The ends that a renewal has set, and that the test has compared.
+    let mut compared = BTreeSet::new();
 
-    while compared <= 400 || renewals == 0 {
-        assert!(began.elapsed() < DEADLINE, "{compared} comparisons, {renewals} renewals meanwhile");
+    while compared.len() < 3 * guards.len() {
+        assert!(began.elapsed() < 3 * DEADLINE, "only {} renewals were compared", compared.len());
         for guard in &guards {
             let before = guard.valid_until();
             let mut server_times: Vec<i64> = servers.iter().map(|s| s.pttl(guard.name().as_str())).collect();
@@ -133,12 +135,13 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
             let (guard_time, after) = (guard.remaining(), guard.valid_until());
             // A renewal in between may give the guard more time than the servers reported.
             if after != before {
-                renewals += 1;
                 continue;
             }
             let majority_time = Duration::from_millis(u64::try_from(server_times[1]).unwrap_or_default());
             assert!(guard_time <= majority_time, "{guard_time:?} of {majority_time:?}, {server_times:?}");
-            compared += usize::from(!guard_time.is_zero());
+            if !guard_time.is_zero() && !first_ends.contains(&after) {
+                compared.insert((guard.name().to_string(), after));
+            }
         }
         tokio::task::yield_now().await;
     }

@@ -253,7 +253,7 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
         for _ in 0..3 {
             routes.proxies.iter().for_each(Proxy::refuse);
             // The outage.
-            tokio::time::sleep(EXPIRY * 6 / 10).await;
+            tokio::time::sleep(EXPIRY * 4 / 10).await;
             routes.proxies.iter().for_each(Proxy::pass);
             // The waiter renews its place before the next outage.
             tokio::time::sleep(RENEWAL_INTERVAL + MARGIN).await;

@@ -146,6 +146,12 @@ impl Machine {
 /// The arguments of `run`: options and name, separated by blanks, and a script for `sh`.
 pub(crate) fn run_arguments<'a>(options: &'a str, script: &'a str) -> Vec<&'a str> {
     let mut arguments = vec!["run"];
+    // By default, a short expiry leaves a node too little time on a busy machine.
+    if ["--expiry 1s", "--expiry 2s"].iter().any(|short| options.contains(short))
+        && !options.contains("--timeout")
+    {
+        arguments.extend(["--timeout-factor", "0.25"]);
+    }
     arguments.extend(options.split_whitespace());
     arguments.extend(["--", "sh", "-c", script]);
     arguments
