@@ -7,22 +7,12 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Machine, Running, SOON, ended_by, is_alive};
+use crate::support::{Machine, Running, SOON, is_alive, kill_outright};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 
 /// The kernel signals at once. The rest is for a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(1);
-
-#[track_caller]
-fn kill_outright(running: Running) {
-    // The command may be faster than redsync, which tells the watcher of it before it next sleeps.
-    let status = format!("/proc/{}/status", running.pid());
-    wait_until("redsync sleeps", SOON, || fs::read_to_string(&status).unwrap().contains("State:\tS"));
-    running.signal(Signal::KILL);
-    let outcome = running.outcome();
-    assert_eq!(ended_by(&outcome), Some(9), "{outcome}");
-}
 
 #[test]
 fn the_kernel_sends_sigterm_to_the_command_of_a_killed_redsync() {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
-use crate::support::{Machine, Outcome, Running, SOON, is_alive, is_stopped};
+use crate::support::{Machine, Outcome, Running, SOON, is_alive, is_stopped, kill_outright};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
@@ -248,7 +248,7 @@ fn a_command_that_became_another_user_gets_sigterm_when_redsync_is_killed() {
     );
     let running = Running::start(&mut shared.0.shell(&script));
     shared.0.wait_for_file("pid");
-    running.signal(Signal::KILL);
+    kill_outright(running);
     assert_eq!(shared.0.wait_for_file("told"), "told");
 }
 
@@ -260,7 +260,7 @@ fn the_watcher_ends_a_command_that_su_moved_to_another_session() {
         format!("exec ./redsync run -q --expiry 2s backup -- {SU} 'trap \"\" TERM; echo $$ > pid; {LOOP}'");
     let running = Running::start(&mut shared.0.shell(&script));
     let pid = shared.0.wait_for_file("pid");
-    running.signal(Signal::KILL);
+    kill_outright(running);
     wait_until("it is gone", SOON, || !is_alive(&pid));
 }
 

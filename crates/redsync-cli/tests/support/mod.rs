@@ -303,3 +303,14 @@ pub(crate) fn locks_on(server: &RedisServer) -> Vec<String> {
 pub(crate) fn ended_by(outcome: &Outcome) -> Option<i32> {
     outcome.status.signal()
 }
+
+/// Ends a redsync whose command runs by SIGKILL.
+#[track_caller]
+pub(crate) fn kill_outright(running: Running) {
+    // The command may be faster than redsync, which tells the watcher of it before it next sleeps.
+    let status = format!("/proc/{}/status", running.pid());
+    wait_until("redsync sleeps", SOON, || fs::read_to_string(&status).unwrap().contains("State:\tS"));
+    running.signal(Signal::KILL);
+    let outcome = running.outcome();
+    assert_eq!(ended_by(&outcome), Some(9), "{outcome}");
+}
