@@ -47,8 +47,9 @@ fn the_watcher_sends_sigterm_to_the_commands_children() {
 
 #[test]
 fn the_watcher_sends_the_command_no_second_sigterm() {
-    // The kernel repeats its signal if a thread of the dying redsync inherits the command. So one try with one signal is the proof.
-    wait_until("the command gets one SIGTERM", SOON, || {
+    // The kernel repeats its signal if a thread of the dying redsync inherits the command. And two signals may merge. Both are rare.
+    let mut in_a_row = 0;
+    wait_until("the command gets one SIGTERM, three times in a row", 3 * SOON, || {
         let machine = Machine::new();
         let script = "trap 'echo told >> told' TERM; trap 'echo end >> told' WINCH; (trap '' TERM; exec sleep 60) & \
                       (trap 'echo told > follower; exit' TERM; echo $$ > pid; sleep 60 & wait) & while :; do wait; done";
@@ -60,7 +61,8 @@ fn the_watcher_sends_the_command_no_second_sigterm() {
         kill_process(pid, Signal::WINCH).unwrap();
         wait_until("the command has handled all signals", SOON, || machine.read("told").contains("end"));
         kill_process_group(pid, Signal::KILL).unwrap();
-        machine.read("told") == "told\nend\n"
+        in_a_row = if machine.read("told") == "told\nend\n" { in_a_row + 1 } else { 0 };
+        in_a_row == 3
     });
 }
 

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::process::child::{Child, MAX_POLL};
 use crate::process::freezer::Freezer;
-use crate::process::group::named;
+use crate::process::group::{named, send_to};
 use crate::process::job::Job;
 use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
 use crate::process::signals::Signals;
@@ -37,14 +37,16 @@ pub(crate) async fn end(
     held.send_deadline();
     // A late renewal does not move this. Otherwise a command that ignores SIGTERM would keep the lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
-    let freezer = deadline.map(|deadline| Freezer::at(deadline, tree.group));
+    let freeze_at = || deadline.unwrap_or_else(|| SystemClock.now() + TERM_GRACE);
+    // The group does not wait for the search. Its orphans become children of redsync, so the search still finds them.
+    tree.group.send(Signal::TERM);
+    // A stopped process handles SIGTERM only after SIGCONT.
+    tree.group.send(Signal::CONT);
+    let _for_the_group = Freezer::at(freeze_at(), tree.group, &[]);
     let outside = tree.outside();
-    freezer.iter().for_each(|freezer| freezer.include(&outside));
-    tree.group.send_with(&outside, Signal::TERM);
-    if deadline.is_none_or(|deadline| SystemClock.now() < deadline) {
-        // A stopped process handles SIGTERM only after SIGCONT.
-        tree.group.send_with(&outside, Signal::CONT);
-    }
+    send_to(&outside, Signal::TERM);
+    send_to(&outside, Signal::CONT);
+    let _for_all = Freezer::at(freeze_at(), tree.group, &outside);
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
         // As long as one lock is held, waiting protects what it is for.

@@ -13,28 +13,23 @@ use crate::process::group::Group;
 use crate::process::processes::Identity;
 
 /// Does nothing if it is dropped before the deadline.
-pub(crate) struct Freezer(mpsc::Sender<Vec<Identity>>);
+#[must_use]
+pub(crate) struct Freezer {
+    _cancel: mpsc::Sender<()>,
+}
 
 impl Freezer {
-    pub(crate) fn at(deadline: Instant, group: Group) -> Self {
-        let (sender, found) = mpsc::channel::<Vec<Identity>>();
+    pub(crate) fn at(deadline: Instant, group: Group, outside: &[Identity]) -> Self {
+        let ((_cancel, cancelled), outside) = (mpsc::channel(), outside.to_vec());
         // Without a thread, the caller's own signals still follow.
         let _ = thread::Builder::new().spawn(move || {
-            let mut outside = Vec::new();
-            loop {
-                match found.recv_timeout(deadline.saturating_since(SystemClock.now())) {
-                    Ok(more) => outside.extend(more),
-                    Err(RecvTimeoutError::Timeout) => return group.send_with(&outside, Signal::STOP),
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
+            if cancelled.recv_timeout(deadline.saturating_since(SystemClock.now()))
+                == Err(RecvTimeoutError::Timeout)
+            {
+                group.send_with(&outside, Signal::STOP);
             }
         });
-        Self(sender)
-    }
-
-    /// Adds processes outside the group.
-    pub(crate) fn include(&self, outside: &[Identity]) {
-        let _ = self.0.send(outside.to_vec());
+        Self { _cancel }
     }
 }
 
@@ -55,8 +50,8 @@ mod tests {
         let mut children =
             [(); 2].map(|()| Command::new("sleep").arg("60").process_group(0).spawn().unwrap());
         let [leader, outside] = children.each_ref().map(Pid::from_child);
-        let freezer = Freezer::at(SystemClock.now() + Duration::from_secs(1), Group { leader });
-        freezer.include(&[Process::of(outside).unwrap().identity()]);
+        let _freezer =
+            Freezer::at(SystemClock.now(), Group { leader }, &[Process::of(outside).unwrap().identity()]);
 
         wait_until("both stop", Duration::from_secs(10), || {
             [leader, outside].iter().all(|pid| Process::of(*pid).unwrap().state == 'T')

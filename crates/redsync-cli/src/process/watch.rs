@@ -10,7 +10,7 @@
 
 use std::cell::Cell;
 use std::env;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -214,18 +214,23 @@ fn end_just_started(remains: &mut Remains, deadline: Instant) {
 fn left_behind(
     group: u64,
     mut deadline: u64,
-    pipe: &mut impl Read,
+    pipe: &mut impl BufRead,
     mut look: impl FnMut(Group),
 ) -> Option<(Group, Instant)> {
     let group = i32::try_from(group).ok()?;
     // For kill(2), group 1 means all processes.
     let leader = Pid::from_raw(group).filter(|leader| !leader.is_init())?;
-    while let Some(word) = read_word(pipe) {
+    while let Ok(unread) = pipe.fill_buf().map(<[u8]>::len)
+        && let Some(word) = read_word(pipe)
+    {
         if word == DISMISSED {
             return None;
         }
         deadline = word;
-        look(Group { leader });
+        // If looks are slower than renewals, one look serves all that have come meanwhile.
+        if unread <= size_of::<u64>() {
+            look(Group { leader });
+        }
     }
     Some((Group { leader }, Instant::from_nanos(deadline)))
 }
@@ -238,11 +243,10 @@ fn read_word(pipe: &mut impl Read) -> Option<u64> {
 
 /// Sends SIGTERM, and SIGKILL at the deadline to the remaining processes.
 fn end(command: Group, remains: &mut Remains, deadline: Instant) {
-    let freezer = Freezer::at(deadline, command);
-    freezer.include(&remains.known);
+    let _for_the_known = Freezer::at(deadline, command, &remains.known);
     if SystemClock.now() < deadline {
         let outside = remains.find(command);
-        freezer.include(outside);
+        let _for_all = Freezer::at(deadline, command, outside);
         // The kernel has sent SIGTERM to the leader, and some programs treat a second one as an order to
         // hurry. The kernel does not send it to a process that has changed its user.
         if has_other_rights(command.leader) {
@@ -291,6 +295,13 @@ pub(crate) fn this_program() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_look_serves_all_renewals_that_have_come() {
+        let (bytes, mut looks) = ([5_u64, 6, 7].map(u64::to_le_bytes).concat(), 0);
+        left_behind(42, 0, &mut bytes.as_slice(), |_| looks += 1);
+        assert_eq!(looks, 1);
+    }
 
     #[test]
     fn the_last_deadline_counts_unless_the_watcher_was_dismissed() {
