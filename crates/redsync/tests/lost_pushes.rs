@@ -227,10 +227,12 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
         for (what, fault) in faults {
             let routes = Routes::open(nodes).await;
             let _guard = routes.hold("name").await;
+            // The outage counts from when the first failed request was sent, which may be before the fault.
+            let began = std::time::Instant::now();
             let wait = routes.wait("name");
-            // The last answer of a node may be one renewal interval old.
             routes.proxies[nodes - cut..].iter().for_each(fault);
-            let (took, locked) = timed(timeout(DEADLINE, wait)).await;
+            let locked = timeout(DEADLINE, wait).await;
+            let took = began.elapsed();
             let error = locked.expect("the call ends").unwrap().unwrap_err();
             let case = format!("{cut} of {nodes} nodes {what}");
             println!("{case}: after {took:?}: {error}");
