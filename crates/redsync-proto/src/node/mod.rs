@@ -4,6 +4,7 @@
 //! can be long, so the step reads and changes it in place, through [`Queue`].
 
 mod lock;
+pub(crate) mod queue;
 mod step;
 
 use alloc::vec::Vec;

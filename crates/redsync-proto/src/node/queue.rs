@@ -4,8 +4,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::convert::Infallible;
 
-use super::node::{Entry, NodeToken, Place, Queue, QueuedWaiter};
-use super::{Instant, Ticket, Token};
+use super::{Entry, NodeToken, Place, Queue, QueuedWaiter};
+use crate::{Instant, Ticket, Token};
 
 /// The waiters for one name on one node, in the order of their tickets. `C` is how the node pushes a grant to a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
