@@ -31,7 +31,8 @@ async fn a_guard_is_at_risk_when_renewal_fails_and_half_of_the_expiry_is_left() 
 async fn a_guard_without_renewal_is_at_risk_at_half_of_its_expiry() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
-        let guard = redsync.mutex("report").expiry(4 * SECOND).renew(false).lock().await.unwrap();
+        let mutex = redsync.mutex("report").expiry(4 * SECOND).timeout_factor(0.5).renew(false);
+        let guard = mutex.lock().await.unwrap();
 
         guard.at_risk().await;
 

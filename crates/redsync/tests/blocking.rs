@@ -304,7 +304,7 @@ fn a_builder_makes_a_blocking_redsync() {
 fn lock_within_on_lost(redsync: &Redsync) -> Error {
     let (sender, error) = mpsc::channel();
     let ours = redsync.clone();
-    let mutex = redsync.mutex("lost").expiry(Duration::from_millis(200)).timeout_factor(0.5).renew(false);
+    let mutex = redsync.mutex("lost").expiry(Duration::from_millis(600)).timeout_factor(0.5).renew(false);
     let mutex = mutex.on_lost(move |_| sender.send(ours.mutex("within").lock().unwrap_err()).unwrap());
     let _guard = mutex.lock().unwrap();
     error.recv_timeout(DEADLINE).expect("the call returns")
@@ -347,7 +347,7 @@ fn run_returns_the_output_of_the_work() {
 fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
     let server = RedisServer::start();
     let redsync = connect_to(&server);
-    let guard = redsync.mutex("name").expiry(Duration::from_millis(300)).timeout_factor(0.5).lock().unwrap();
+    let guard = redsync.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5).lock().unwrap();
 
     let mut steps = 0;
     let mut loss_seen = None;
@@ -379,16 +379,12 @@ fn run_does_not_start_work_under_a_lost_guard() {
     let redsync = connect_to(&server);
     let guard = redsync
         .mutex("name")
-        .expiry(Duration::from_millis(100))
+        .expiry(Duration::from_millis(600))
         .timeout_factor(0.5)
         .renew(false)
         .lock()
         .unwrap();
-    let began = Instant::now();
-    while guard.is_valid() {
-        assert!(began.elapsed() < DEADLINE);
-        thread::yield_now();
-    }
+    wait_until("the guard is lost", DEADLINE, || !guard.is_valid());
 
     let lost = guard.run(|_| panic!("the guard is lost")).unwrap_err();
 

@@ -30,6 +30,10 @@ const RECOVERY: Duration = Duration::from_secs(1);
 /// While a connection attempt is silent, the client starts another at this interval at most.
 const DIAL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How late a proxy forwards the end of a connection: after the test's next request, and long before the
+/// deadline of [`try_patiently`].
+const LATE_CLOSE: Duration = Duration::from_millis(600);
+
 /// The pause between two tries of a polling caller: the shortest default delay.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -37,6 +41,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// the background.
 async fn try_once(redsync: &Redsync) -> (Duration, Result<(), Error>) {
     let (took, locked) = timed(redsync.mutex("name").try_lock()).await;
+    (took, locked.map(drop))
+}
+
+/// As [`try_once`], with a request deadline of 2 s.
+async fn try_patiently(redsync: &Redsync) -> (Duration, Result<(), Error>) {
+    let (took, locked) = timed(redsync.mutex("name").timeout_factor(0.25).try_lock()).await;
     (took, locked.map(drop))
 }
 
@@ -125,10 +135,10 @@ async fn a_connection_that_drops_requests_is_replaced_within_two_request_deadlin
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_closes_late_fails_one_request() {
     let route = Route::open().await;
-    route.proxy.slow_close(REQUEST_DEADLINE / 2);
+    route.proxy.slow_close(LATE_CLOSE);
     route.server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
 
-    let (took, first) = try_once(&route.redsync).await;
+    let (took, first) = try_patiently(&route.redsync).await;
     let (_, second) = try_once(&route.redsync).await;
 
     println!("the request before the late close took {took:?}: {first:?}");
@@ -138,13 +148,13 @@ async fn a_connection_that_closes_late_fails_one_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_connection_fails_its_pending_requests_at_once() {
     let route = Route::open().await;
-    route.proxy.slow_close(REQUEST_DEADLINE / 4);
+    route.proxy.slow_close(LATE_CLOSE);
     route.server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
 
-    let (took, result) = try_once(&route.redsync).await;
+    let (took, result) = try_patiently(&route.redsync).await;
 
     result.expect_err("the server did not receive the request");
-    assert!(took < REQUEST_DEADLINE, "{took:?}");
+    assert!(took < LATE_CLOSE + REQUEST_DEADLINE, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -316,7 +326,8 @@ async fn a_thousand_callers_share_a_new_connection_after_a_reset() {
     route.proxy.reset();
 
     a_thousand_callers(&route.redsync).await;
-    try_once(&route.redsync).await.1.expect("the client has a new connection");
+    // The request may wait behind a thousand releases.
+    try_patiently(&route.redsync).await.1.expect("the client has a new connection");
 
     assert_one_or_few(route.proxy.connections() - before);
 }

@@ -56,6 +56,15 @@ fn instants() -> impl Iterator<Item = Duration> + Clone {
     (0..60).map(|step| step * Duration::from_micros(50))
 }
 
+/// Connects to every server. `connect` returns at a majority, and a server that hangs before it is connected
+/// receives no request.
+async fn connect_to_all(servers: &[RedisServer]) -> Redsync {
+    let redsync = connect(servers).await;
+    let inspection = redsync.inspect("name").await.unwrap();
+    assert!(inspection.nodes().iter().all(|node| node.answer.is_ok()), "{inspection:?}");
+    redsync
+}
+
 /// Fails unless all servers become empty soon and stay empty.
 async fn assert_servers_stay_empty(servers: &[RedisServer]) {
     // Requests in flight arrive during this pause. Loopback takes microseconds.
@@ -226,7 +235,7 @@ async fn the_client_releases_a_late_grant_of_a_hung_server() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_grant_of_a_failed_attempt() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_to_all(&servers).await;
     servers[0].pause();
     servers[1].pause();
     redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err();
@@ -252,7 +261,7 @@ async fn assert_late_places_are_released(servers: &[RedisServer], hung: &[RedisS
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_place_of_a_wait_that_timed_out() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_to_all(&servers).await;
     servers[..2].iter().for_each(RedisServer::pause);
     // At this expiry, each node may take 2 s to answer.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
@@ -266,7 +275,7 @@ async fn the_client_releases_a_late_place_of_a_dropped_wait() {
     // Drops the wait during the first `acquire`, the first `enter` and the second `enter`.
     for time in [1_000, 3_000, 5_500].map(Duration::from_millis) {
         let servers = servers(3);
-        let redsync = connect(&servers).await;
+        let redsync = connect_to_all(&servers).await;
         servers[..2].iter().for_each(RedisServer::pause);
         let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
         timeout(time, mutex.lock()).await.unwrap_err();
@@ -298,7 +307,7 @@ async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
 async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
     for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
         let servers = servers(3);
-        let redsync = connect(&servers).await;
+        let redsync = connect_to_all(&servers).await;
         servers[2].pause();
         let guard = redsync.mutex("name").lock().await.unwrap();
         guard.unlock().await.unwrap();
@@ -315,7 +324,7 @@ async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_grant_of_a_dropped_guard() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_to_all(&servers).await;
     servers[2].pause();
     drop(redsync.mutex("name").lock().await.unwrap());
     // Longer than the deadline of the release.

@@ -1,8 +1,8 @@
 //! Locks on a Redis Cluster: slots move, and primaries fail.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use crate::support::DEADLINE;
 use redsync::inspect::Search;
@@ -151,13 +151,15 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     settle(&cluster).await;
     let names: Vec<String> = (0..20).map(|number| format!("lock {number}")).collect();
     let is_over = Arc::new(AtomicBool::new(false));
+    // How many clients have had their lock often enough.
+    let served = Arc::new(AtomicUsize::new(0));
     let mut clients = Vec::new();
     for name in &names {
         // Taken by the client that holds the lock.
         let held = Arc::new(AtomicBool::new(false));
         for _ in 0..3 {
             let mutex = connect(&cluster).await.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
-            let (held, is_over) = (Arc::clone(&held), Arc::clone(&is_over));
+            let (held, is_over, served) = (Arc::clone(&held), Arc::clone(&is_over), Arc::clone(&served));
             clients.push(tokio::spawn(async move {
                 let (mut acquired, mut slow) = (0, 0);
                 while !is_over.load(Ordering::Relaxed) {
@@ -166,7 +168,10 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
                     tokio::task::yield_now().await;
                     held.store(false, Ordering::SeqCst);
                     match guard.unlock().await {
-                        Ok(()) => acquired += 1,
+                        Ok(()) => {
+                            acquired += 1;
+                            served.fetch_add(usize::from(acquired == 6), Ordering::Relaxed);
+                        }
                         // Requests wait until the slot has moved, and a busy machine may take long for that.
                         Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => slow += 1,
                         Err(error) => panic!("the lease did not move with the slot: {error}"),
@@ -177,16 +182,19 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
             }));
         }
     }
-    for round in 0..30 {
+    let (began, mut round) = (Instant::now(), 0);
+    // On a busy machine, the clients need more moves for their turns.
+    while round < 30 || (served.load(Ordering::Relaxed) < clients.len() && began.elapsed() < 3 * DEADLINE) {
         let slot = cluster.slot_of(&names[round % names.len()]);
         cluster.move_slot(slot, another(cluster.owner(slot)));
+        round += 1;
     }
     is_over.store(true, Ordering::Relaxed);
     let mut slow = 0;
     for client in clients {
         slow += client.await.unwrap();
     }
-    assert!(slow < 10, "{slow} releases timed out in 30 moves");
+    assert!(slow < 10, "{slow} releases timed out in {round} moves");
 }
 
 #[tokio::test(flavor = "multi_thread")]

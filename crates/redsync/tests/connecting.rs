@@ -255,6 +255,8 @@ async fn a_server_listed_by_port_and_by_socket_is_refused_and_both_are_named() {
 async fn a_server_listed_by_number_and_by_name_is_refused_and_both_are_named() {
     let (server, other) = (RedisServer::start(), RedisServer::start());
     let by_name = server.url().replace("127.0.0.1", "localhost");
+    // Otherwise `connect` may return at a majority before the name is resolved.
+    other.pause();
 
     let error = Redsync::connect([server.url(), other.url(), by_name.clone()]).await.unwrap_err();
 
@@ -278,11 +280,12 @@ async fn two_databases_of_one_server_are_refused() {
 async fn a_duplicate_server_that_answers_late_does_not_vote() {
     let servers = redsync_testkit::servers(2);
     let proxy = Proxy::before(&servers[0]);
-    // Longer than `check_nodes` waits for a minority.
-    proxy.delay(Duration::from_millis(150));
+    // `connect` must not hear this node, however long it waits for a minority.
+    proxy.hold();
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let builder = Redsync::builder().restart_guard(false).urls(urls);
     let redsync = builder.connect().await.unwrap();
+    proxy.delay(Duration::from_millis(150));
     let mutex = redsync.mutex("name").fail_fast(false);
     for mutex in [mutex.clone(), mutex.wait(Wait::tries(32).retry_delay(Duration::from_millis(50)))] {
         let guard = mutex.lock().await.unwrap();
@@ -440,9 +443,10 @@ async fn a_certificate_file_without_a_certificate_is_refused_and_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_does_not_wait_for_a_node_that_was_never_reachable() {
     let servers = redsync_testkit::servers(2);
-    // The port is bound and closed again, so connections are refused.
-    let down = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let urls = [servers[0].url(), servers[1].url(), format!("redis://{down}")];
+    // The port stays reserved, so no server of another test can get it.
+    let down = Proxy::before(&servers[0]);
+    down.refuse();
+    let urls = [servers[0].url(), servers[1].url(), down.url()];
     let builder = Redsync::builder().restart_guard(false).urls(urls);
     let redsync = builder.connect().await.unwrap();
 

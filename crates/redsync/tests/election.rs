@@ -6,7 +6,7 @@ mod example;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
 use crate::support::{DEADLINE, connect, connect_to};
@@ -223,12 +223,17 @@ async fn an_observer_learns_the_leaders_label_and_term() {
 async fn an_observer_sees_terms_only_grow() {
     for stores in Stores::of_each_kind() {
         let mut candidates = JoinSet::new();
+        let (began, has_seen_enough) = (Instant::now(), Arc::new(AtomicBool::new(false)));
         for _ in 0..3 {
             let election = stores.client().await.election("scheduler");
+            let has_seen_enough = Arc::clone(&has_seen_enough);
             candidates.spawn(async move {
-                for _ in 0..10 {
+                let mut led = 0;
+                // On a busy machine, the observer misses most terms.
+                while led < 10 || (!has_seen_enough.load(Ordering::SeqCst) && began.elapsed() < DEADLINE) {
                     // Long enough for a look.
                     election.lead(|_| sleep(Duration::from_millis(15))).await.unwrap();
+                    led += 1;
                 }
             });
         }
@@ -242,6 +247,7 @@ async fn an_observer_sees_terms_only_grow() {
                 },
                 state = observer.next() => if let LeaderState::Led(leader) = state.unwrap() {
                     terms.push(leader.term);
+                    has_seen_enough.store(terms.len() > 3, Ordering::SeqCst);
                 }
             }
         }

@@ -195,7 +195,12 @@ fn a_cancelled_wait_is_logged() {
 
     let log = log_of(|| async {
         let waiting = redsync.mutex("orders").wait(Wait::forever());
-        tokio::time::timeout(SHORT, waiting.lock()).await.unwrap_err();
+        tokio::select! {
+            biased;
+            _ = waiting.lock() => panic!("another client holds the lock"),
+            // In a block, so that this time starts after the wait has begun.
+            () = async { tokio::time::sleep(SHORT).await } => {}
+        }
     });
 
     let recorded = log.only("lock not acquired");
@@ -208,7 +213,9 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync.mutex("orders").expiry(Duration::from_secs(1)).lock().await.unwrap();
+        // The first renewal has 300 ms to succeed, and two more have the time to fail before the loss.
+        let mutex = redsync.mutex("orders").expiry(Duration::from_millis(1_500)).timeout_factor(0.2);
+        let guard = mutex.lock().await.unwrap();
         let renewed = guard.valid_until();
         while guard.valid_until() == renewed {
             tokio::task::yield_now().await;
@@ -223,7 +230,7 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
     assert!(
         renewed.iter().all(|recorded| recorded.level == Level::TRACE && recorded.fields["lock"] == "orders")
     );
-    assert!(renewed[0].millis("remaining_ms") > 800);
+    assert!(renewed[0].millis("remaining_ms") > 1_150);
     let failed = log.named("lock not renewed");
     let warnings: Vec<&Recorded> = failed.iter().filter(|recorded| recorded.level == Level::WARN).collect();
     assert_eq!(warnings.len(), 1, "{failed:#?}");
@@ -231,7 +238,7 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
     assert!(failed.len() > 1 && failed.iter().all(|recorded| recorded.fields["lock"] == "orders"));
     let lost = log.only("lock lost");
     assert_eq!((lost.level, &*lost.fields["lock"]), (Level::ERROR, "orders"));
-    assert!(lost.millis("held_ms") >= 1_000, "{lost:?}");
+    assert!(lost.millis("held_ms") >= 1_500, "{lost:?}");
     assert_eq!(lost.fields["remaining_ms"], "0");
     assert!(lost.fields["error"].contains("did not answer"), "{lost:?}");
 }
@@ -248,7 +255,9 @@ fn dropping_a_guard_during_renewal_is_logged_at_debug_level() {
         let guard = mutex.lock().await.unwrap();
         proxy.hold();
         // Renewal starts after a third of a second.
-        tokio::time::sleep(Duration::from_millis(450)).await;
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        // If the thread has stalled, the renewal has not started yet. It does in this pause.
+        tokio::time::sleep(Duration::from_millis(50)).await;
         drop(guard);
         proxy.pass();
         assert!(redsync.drain(DEADLINE).await);

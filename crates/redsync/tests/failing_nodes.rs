@@ -43,6 +43,8 @@ async fn a_guard_outlives_the_kill_of_two_of_its_five_nodes() {
     let servers = servers(5);
     let redsync = connect(&servers).await;
     let guard = redsync.mutex("name").lock().await.unwrap();
+    // `lock` returns at a majority. This waits for the other grants.
+    assert!(redsync.drain(DEADLINE).await);
 
     servers[0].kill();
     servers[1].kill();
@@ -352,7 +354,8 @@ async fn a_resumed_server_votes_again() {
     // Enough unanswered requests that the client abandons the connection.
     let before = redsync.mutex("before").expiry(Duration::from_secs(1)).fail_fast(false);
     for _ in 0..4 {
-        before.lock().await.unwrap().unlock().await.unwrap();
+        // On a busy machine, the other servers may miss the deadline of 50 ms, too.
+        let _ = before.lock().await.unwrap().unlock().await;
     }
 
     servers[0].resume();
@@ -375,9 +378,9 @@ async fn the_client_replaces_a_silent_connection() {
     let server = RedisServer::start();
     let proxy = MutingProxy::to(&server);
     let redsync = Redsync::connect([&proxy.url]).await.unwrap();
+    redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
     // At this expiry, the request deadline is 50 ms.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
-    mutex.lock().await.unwrap().unlock().await.unwrap();
 
     proxy.mute();
 

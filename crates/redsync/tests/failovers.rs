@@ -18,7 +18,7 @@ async fn connect(pair: &Pair) -> Redsync {
 }
 
 fn mutex(redsync: &Redsync) -> Mutex {
-    redsync.mutex("name").expiry(EXPIRY)
+    redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -166,13 +166,14 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
             waits.await.unwrap().unwrap();
         }
         nodes[0].applies_after(&[slow], || tokio::time::sleep(Duration::from_millis(60)));
-        let (mutex, began) = (redsync.mutex("name").fenced(), Instant::now());
+        // The caller must not wait for the request deadline, which is 1 s with this factor.
+        let (mutex, began) = (redsync.mutex("name").timeout_factor(0.125).fenced(), Instant::now());
 
         let guard = mutex.lock().await.unwrap();
 
         let ahead = guard.fence().as_u64().saturating_sub(SystemClock.wall_micros());
         assert!(ahead < 2_000_000, "slow {slow:?}: the fence is {ahead} us ahead");
-        assert!(began.elapsed() < Duration::from_millis(350), "slow {slow:?}: {:?}", began.elapsed());
+        assert!(began.elapsed() < Duration::from_millis(900), "slow {slow:?}: {:?}", began.elapsed());
         guard.unlock().await.unwrap();
         let _guard = mutex.lock().await.unwrap_or_else(|error| panic!("slow {slow:?}: {error}"));
     }

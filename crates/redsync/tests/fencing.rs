@@ -251,6 +251,10 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
             let next =
                 timeout(Duration::from_secs(2), waiting).await.expect("the waiter gets the lock").unwrap();
             next.unlock().await.unwrap();
+            // `unlock` returns at a majority, and the next holder needs every node.
+            redsync_testkit::wait_until("every node is free", DEADLINE, || {
+                servers.iter().all(|server| server.get("name").is_none())
+            });
         }
     }
 }
@@ -260,7 +264,7 @@ async fn an_expired_holder_has_a_smaller_fence_than_the_next() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let mutex =
-        redsync.mutex("name").expiry(Duration::from_millis(100)).timeout_factor(0.5).renew(false).fenced();
+        redsync.mutex("name").expiry(Duration::from_millis(600)).timeout_factor(0.5).renew(false).fenced();
     let lapsed = mutex.lock().await.unwrap();
     let next = take_fence(&redsync).await;
     assert!(lapsed.fence() < next);

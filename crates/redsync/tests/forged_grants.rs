@@ -49,8 +49,11 @@ async fn accepts_forged_grant(nodes: usize, ahead: u64, confirms: bool) -> bool 
     let fence = SystemClock.wall_micros() + ahead;
     servers.iter().for_each(|server| forge(server, fence));
 
+    // A waiter that need not confirm the grant may ask for other reasons before it has read the message.
+    let must_confirm = confirms || ahead >= 1_000_000;
+    let has_asked = || servers.iter().zip(&before).all(|(server, before)| asked(server) > *before);
     wait_until("the waiter accepts the grant or asks each node", DEADLINE, || {
-        waiter.is_finished() || servers.iter().zip(&before).all(|(server, before)| asked(server) > *before)
+        waiter.is_finished() || (must_confirm && has_asked())
     });
     // The confirmations may still be in flight.
     tokio::time::sleep(Duration::from_millis(100)).await;

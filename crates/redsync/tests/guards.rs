@@ -106,7 +106,7 @@ async fn extending_renews_the_lease_on_every_node() {
 async fn extend_by_sets_the_remaining_time() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").timeout_factor(0.5).lock().await.unwrap();
 
     guard.extend_by(MINUTE).await.unwrap();
     assert!((50_000..=60_000).contains(&server.pttl("name")));
@@ -178,7 +178,10 @@ async fn an_expired_guard_stays_lost_although_its_key_still_exists() {
 async fn unlocking_a_lost_guard_fails_at_once() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = expired(redsync.mutex("name"), &server).await;
+    // The guard is valid for 300 ms of the 60 s, and a request to the hung server would take 2 s.
+    let mutex = redsync.mutex("name").expiry(MINUTE).drift_factor(0.995).renew(false);
+    let guard = mutex.lock().await.unwrap();
+    wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
     server.pause();
 
     let (took, unlocked) = timed(guard.unlock()).await;
@@ -186,7 +189,7 @@ async fn unlocking_a_lost_guard_fails_at_once() {
     let error = unlocked.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert_eq!(error.to_string(), "lock \"name\" was lost: its time ran out");
-    assert!(took < Duration::from_millis(40), "{took:?}: this must not ask a server");
+    assert!(took < Duration::from_millis(500), "{took:?}: this must not ask a server");
     server.resume();
 }
 
@@ -326,6 +329,8 @@ async fn extending_fails_with_already_expired_after_a_majority_lost_the_lease() 
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let guard = redsync.mutex("name").lock().await.unwrap();
+    // `lock` returns at a majority. This waits for the other grants.
+    assert!(redsync.drain(DEADLINE).await);
     servers[0].flushall();
     servers[1].flushall();
 
@@ -403,7 +408,7 @@ async fn a_guard_is_never_valid_for_longer_than_its_key() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
-    let mutex = redsync.mutex("name").drift_factor(0.0).expiry(Duration::from_secs(5));
+    let mutex = redsync.mutex("name").drift_factor(0.0).expiry(Duration::from_secs(5)).timeout_factor(0.25);
     for round in 0..300 {
         let guard = mutex.lock().await.unwrap();
         if round % 2 == 1 {

@@ -12,7 +12,7 @@ use std::process::{self, Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::over;
+use crate::support::{DEADLINE, over};
 use redsync::{Fence, LockOptions, Redsync};
 use redsync_testkit::RedisServer;
 use tempfile::TempDir;
@@ -53,7 +53,9 @@ fn history(kind: &str, nodes: usize, time: Duration) -> usize {
     let began = Instant::now();
     for number in 0.. {
         thread::sleep(Duration::from_millis(900));
-        if began.elapsed() >= time {
+        // On a busy machine, the processes need longer to start.
+        let is_used = directory.path().join("used").exists();
+        if began.elapsed() >= time && (is_used || began.elapsed() >= time + DEADLINE) {
             break;
         }
         let server = &servers[number % nodes];
@@ -117,6 +119,9 @@ fn worker() {
             // It fails if a node was down at the wrong moment.
             if use_lock(&kind, &redsync).await.is_ok() {
                 uses += 1;
+                if uses == 1 {
+                    fs::write("used", "").unwrap();
+                }
             }
         }
         redsync.drain(Duration::from_secs(2)).await;

@@ -76,9 +76,11 @@ async fn a_cancelled_release_still_keeps_the_lock_closed() {
     let mutex = held(&redsync).expiry(Duration::from_secs(60)).hold_at_least(Duration::from_secs(30));
     let guard = mutex.lock().await.unwrap();
     let mut unlocking = Box::pin(guard.unlock());
-    // One poll begins the release.
+    // One poll begins the release. Without the pause, another thread may finish it during that poll.
+    servers.iter().for_each(RedisServer::pause);
     assert!(polled_once(&mut unlocking).is_pending());
     drop(unlocking);
+    servers.iter().for_each(RedisServer::resume);
 
     wait_until("the leases are shorter than the expiry", DEADLINE, || {
         servers.iter().all(|server| (1..=30_001).contains(&server.pttl("report")))

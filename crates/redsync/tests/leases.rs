@@ -232,7 +232,9 @@ async fn an_adopted_guard_is_not_valid_for_longer_than_a_pending_extension_allow
     // The server now applies the former holder's extension.
     proxy.pass();
     wait_until("the server applies the extension", DEADLINE, || server.pttl("name") < 10_000);
-    assert!(guard.remaining() <= Duration::from_millis(server.pttl("name").unsigned_abs()), "{guard:?}");
+    // Asks the server first: until the test reads `remaining`, the server's time can only decrease.
+    let server_time = Duration::from_millis(server.pttl("name").unsigned_abs());
+    assert!(guard.remaining() <= server_time, "{guard:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

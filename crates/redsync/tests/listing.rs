@@ -46,7 +46,8 @@ async fn list_returns_held_locks_ordered_by_name() {
 async fn a_hung_minority_hides_no_lock_from_the_list() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    // Waits for all nodes, because both others must have the key.
+    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     servers[0].pause();
 
     let listing = redsync.list(&Search::everything()).await.unwrap();
@@ -64,7 +65,8 @@ async fn a_hung_minority_hides_no_lock_from_the_list() {
 async fn a_lock_is_unknown_when_no_majority_answers_the_list() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let _guard = redsync.mutex("name").lock().await.unwrap();
+    // Waits for all nodes, because the last one must have the key.
+    let _guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     servers[0].kill();
     servers[1].kill();
 
@@ -129,7 +131,8 @@ async fn force_unlock_ends_the_former_guard_at_its_next_renewal() {
     let servers = servers(3);
     let (redsync, operator) = (connect(&servers).await, connect(&servers).await);
     let expiry = Duration::from_secs(6);
-    let guard = redsync.mutex("name").expiry(expiry).fenced().lock().await.unwrap();
+    // Waits for all nodes, because only a node with the lease raises its counter.
+    let guard = redsync.mutex("name").expiry(expiry).fail_fast(false).fenced().lock().await.unwrap();
     let holder = operator.inspect("name").await.unwrap().holder().unwrap();
     assert_eq!(holder.renews(), Some(true));
     assert!(holder.since().is_some());

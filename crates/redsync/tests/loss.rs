@@ -299,7 +299,7 @@ async fn on_lost_is_not_called_for_a_released_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let called = Called::default();
-    let mutex = redsync.mutex("name").expiry(SHORT).on_lost(called.hook());
+    let mutex = redsync.mutex("name").expiry(3 * SHORT).timeout_factor(0.5).on_lost(called.hook());
 
     mutex.lock().await.unwrap().unlock().await.unwrap();
     drop(mutex.lock().await.unwrap());
@@ -307,7 +307,7 @@ async fn on_lost_is_not_called_for_a_released_lock() {
     let lease = mutex.lock().await.unwrap().into_lease();
 
     // Longer than the expiry of all these locks.
-    tokio::time::sleep(2 * SHORT).await;
+    tokio::time::sleep(4 * SHORT).await;
     assert_eq!(called.names(), [""; 0]);
     assert_eq!(lease.name().as_str(), "name");
 }
@@ -511,7 +511,8 @@ async fn unlocking_a_lost_guard_fails_at_once_while_all_servers_hang() {
 async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").expiry(SECOND).lock().await.unwrap();
+    // The healthy server has 300 ms to answer. If it is late, the cause names it, too.
+    let guard = redsync.mutex("name").expiry(5 * SHORT).timeout_factor(0.2).lock().await.unwrap();
     servers[1..].iter().for_each(RedisServer::pause);
 
     let lost = timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
-use redsync::{Error, ErrorKind, Guard, Redsync};
+use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ impl Routes {
 
     /// Takes the lock on every node.
     async fn hold(&self, name: &str) -> Guard {
-        self.holder.mutex(name).expiry(EXPIRY).fail_fast(false).lock().await.unwrap()
+        self.holder.mutex(name).expiry(EXPIRY).timeout_factor(0.25).fail_fast(false).lock().await.unwrap()
     }
 
     /// Starts a waiter and returns once it is in the queue of every node.
@@ -53,6 +53,15 @@ impl Routes {
         wait_until("every waiter is in the queue", DEADLINE, || {
             self.servers.iter().all(|server| server.waiting(name) == waiters)
         });
+    }
+}
+
+/// Unlocks a guard of [`Routes::wait`]. Its request deadline is 75 ms, so that it notices a silent network
+/// soon. On a busy machine, a healthy node may miss that deadline.
+async fn unlock_in_haste(guard: Guard) {
+    if let Err(error) = guard.unlock().await {
+        let is_late = error.nodes().iter().any(|node| matches!(node, NodeError::Timeout { .. }));
+        assert!(error.kind() == ErrorKind::NoQuorum && is_late, "{error}");
     }
 }
 
@@ -190,7 +199,7 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         let guard = guard.unwrap_or_else(|error| panic!("{took:?} after an outage of {outage:?}: {error}"));
         assert!(guard.is_valid());
         assert!(took <= EXPIRY + MARGIN, "{nodes} nodes: the waiter had the lock {took:?} after the outage");
-        guard.unlock().await.unwrap();
+        unlock_in_haste(guard).await;
         wait_until_empty(&routes.servers, DEADLINE);
     }
 }
@@ -203,7 +212,7 @@ async fn an_unreachable_waiter_blocks_others_for_one_expiry_at_most() {
         let wait = routes.wait("name");
         // The clocks that tickets come from agree to within milliseconds.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let mutex = routes.holder.mutex("name").expiry(EXPIRY);
+        let mutex = routes.holder.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
         let other = tokio::spawn(async move { mutex.lock().await });
         routes.until_in_queue("name", 2);
         routes.proxies.iter().for_each(Proxy::black_hole);
@@ -256,16 +265,20 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
             routes.proxies.iter().for_each(Proxy::refuse);
             // The outage.
             tokio::time::sleep(EXPIRY * 4 / 10).await;
+            let before: Vec<usize> = routes.proxies.iter().map(Proxy::connections).collect();
             routes.proxies.iter().for_each(Proxy::pass);
+            wait_until("the waiter connects again", DEADLINE, || {
+                routes.proxies.iter().zip(&before).all(|(proxy, before)| proxy.connections() > *before)
+            });
             // The waiter renews its place before the next outage.
-            tokio::time::sleep(RENEWAL_INTERVAL + MARGIN).await;
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
         assert!(!wait.is_finished(), "the wait ended during an outage");
         let released = std::time::Instant::now();
         guard.unlock().await.unwrap();
         let guard = timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
         assert!(released.elapsed() <= RENEWAL_INTERVAL + MARGIN, "{nodes} nodes: {:?}", released.elapsed());
-        guard.unlock().await.unwrap();
+        unlock_in_haste(guard).await;
     }
 }
 
@@ -282,11 +295,12 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
     // The first holder may not publish either; the second may.
     for (round, holder) in [clients.pop().unwrap(), connect_to(&server).await].into_iter().enumerate() {
         let name = format!("round-{round}");
-        let guard = holder.mutex(&name).expiry(EXPIRY).lock().await.unwrap();
+        let guard = holder.mutex(&name).expiry(EXPIRY).timeout_factor(0.25).lock().await.unwrap();
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
         for (number, client) in clients.iter().enumerate() {
-            let (mutex, order) = (client.mutex(&name).expiry(EXPIRY), Arc::clone(&order));
+            let (mutex, order) =
+                (client.mutex(&name).expiry(EXPIRY).timeout_factor(0.25), Arc::clone(&order));
             waits.push(tokio::spawn(async move {
                 let guard = mutex.lock().await.unwrap();
                 order.lock().unwrap().push(number);

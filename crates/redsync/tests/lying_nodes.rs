@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::over;
-use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers};
+use crate::support::{DEADLINE, over};
+use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers, wait_until};
 
 /// How long the client waits for a lock on each lying server.
 const TIME: Duration = Duration::from_secs(2);
@@ -112,6 +112,10 @@ async fn two_honest_nodes_grant_the_lock_whatever_the_third_answers() {
             let name = format!("{stage:?} {lie:?}");
             let mutex = redsync.mutex("name").expiry(Duration::from_secs(5)).wait(TIME).fenced();
             let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{name}: {error}"));
+            // The liar may be part of the majority, while the client still connects to an honest node.
+            wait_until("both honest nodes have the key", DEADLINE, || {
+                honest.iter().all(|server| server.get("name").as_deref() == Some(guard.token().as_str()))
+            });
             guard.extend().await.unwrap_or_else(|error| panic!("{name}: {error}"));
             redsync.inspect("name").await.unwrap();
             guard.unlock().await.unwrap_or_else(|error| panic!("{name}: {error}"));
