@@ -71,16 +71,19 @@ async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
         let (mut runs, began) = (Vec::new(), StdInstant::now());
         while runs.len() < 3 {
             assert!(began.elapsed() < 2 * DEADLINE, "{}: only {runs:?}", stores.kind);
+            let asked = began.elapsed();
             if let Some(turn) = job.begin().await.unwrap() {
-                runs.push(began.elapsed());
+                // The run began at some time in between.
+                runs.push(asked..began.elapsed());
                 turn.finish().await.unwrap();
             }
             // Callers come several times in each period.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         for pair in runs.windows(2) {
-            // The time between a turn and the test's look at its own clock.
-            assert!(pair[1] - pair[0] > PERIOD - Duration::from_millis(50), "{}: {runs:?}", stores.kind);
+            // A job is due 1 % early, and nodes count whole milliseconds.
+            let apart = pair[1].end - pair[0].start;
+            assert!(apart > PERIOD - Duration::from_millis(50), "{}: {runs:?}", stores.kind);
         }
     }
 }
@@ -92,8 +95,8 @@ async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
     let redsync = connect(&servers).await;
     let run = async |name: &'static str, skipped_after: Option<Duration>| {
         let job = redsync.once(name, PERIOD);
-        let began = StdInstant::now();
         job.begin().await.unwrap().expect("no caller has done it").finish().await.unwrap();
+        let began = StdInstant::now();
         if let Some(skipped_after) = skipped_after {
             tokio::time::sleep(skipped_after).await;
             assert!(job.begin().await.unwrap().is_none(), "{name}");
@@ -102,8 +105,10 @@ async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
         job.begin().await.unwrap().is_some()
     };
 
+    // Half a second before the job is due. This call counts until 0.7 s after the last one.
+    let late = PERIOD * 7 / 12;
     let (alone, with_a_group, called) =
-        tokio::join!(run("alone", None), run("group", Some(PERIOD / 6)), run("called", Some(PERIOD / 2)));
+        tokio::join!(run("alone", None), run("group", Some(PERIOD / 6)), run("called", Some(late)));
 
     assert_eq!((alone, with_a_group, called), (true, true, false));
 }

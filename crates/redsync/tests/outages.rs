@@ -28,6 +28,8 @@ async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisSer
     wait_until("every server has the key", DEADLINE, || {
         servers.iter().all(|server| server.get("name").is_some())
     });
+    // A slow first request may have cost another one.
+    let writes: Vec<_> = servers.iter().map(|server| server.command_counts(["del", "set"])).collect();
     let each = |does: &dyn Fn(&RedisServer, &Proxy)| {
         servers.iter().zip(&proxies).for_each(|(server, proxy)| does(server, proxy));
     };
@@ -43,10 +45,10 @@ async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisSer
     });
 
     assert!(guard.is_valid(), "{}", guard.lost().await);
-    for server in &servers {
+    for (server, [deleted, set]) in servers.iter().zip(writes) {
         assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
-        assert_eq!(server.command_count("del"), 0, "the key was deleted during the outage");
-        assert_eq!(server.command_count("set"), 1, "the key was set again during the outage");
+        assert_eq!(server.command_count("del"), deleted, "the key was deleted during the outage");
+        assert_eq!(server.command_count("set"), set, "the key was set again during the outage");
     }
 }
 
@@ -131,7 +133,7 @@ struct Rolled {
 async fn rolling_restart() -> Rolled {
     const EXPIRY: Duration = Duration::from_secs(2);
     let servers = servers(3);
-    let guard = guarded(&servers).mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let guard = guarded(&servers).mutex("name").expiry(EXPIRY).timeout_factor(0.25).lock().await.unwrap();
     let rival = Rival::of(&guarded(&servers), EXPIRY);
     for server in &servers {
         wait_until_repaired(server, &guard).await;
@@ -163,7 +165,11 @@ async fn a_rolling_restart_loses_no_lock_and_admits_no_second_holder() {
 async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
     let servers = servers(3);
     let redsync = over(servers.iter().map(RedisServer::url));
-    let guard = redsync.mutex("name").expiry(SECOND).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(SECOND).timeout_factor(0.5).lock().await.unwrap();
+    // `lock` returns after two grants, and the guard needs those of the two other servers.
+    for server in &servers {
+        wait_until_repaired(server, &guard).await;
+    }
     servers[1].kill();
     // The length of the outage.
     tokio::time::sleep(SECOND).await;

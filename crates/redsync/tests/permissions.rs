@@ -287,7 +287,7 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     assert_contains(SERVERS, &[&format!("`{RULES}`")]);
     let connect = |server: &RedisServer| {
         let url = format!("redis://redsync:secret@{}?failover=0s", server.address());
-        Redsync::builder().urls([url]).max_expiry(Duration::from_millis(100)).connect()
+        Redsync::builder().urls([url]).max_expiry(Duration::from_secs(1)).connect()
     };
     let server = server_with(&documented_rules());
     let error = connect(&server).await.unwrap_err().to_string();
@@ -297,7 +297,7 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     let redsync = connect(&server).await.unwrap();
     redsync
         .mutex("lock:a")
-        .expiry(Duration::from_millis(100))
+        .expiry(Duration::from_secs(1))
         .timeout_factor(0.5)
         .lock()
         .await

@@ -21,7 +21,8 @@ async fn one_release_lets_all_waiting_readers_in() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let (ours, theirs) = (connect(&servers).await, connect(&servers).await);
-        let writer = ours.rw_mutex("name").write().lock().await.unwrap();
+        // A node that the writer misses would grant the readers leases, and no places.
+        let writer = ours.rw_mutex("name").write().fail_fast(false).lock().await.unwrap();
         let (all, mut readers) = (Arc::new(Barrier::new(READERS)), JoinSet::new());
         for number in 0..READERS {
             let mutex = if number % 2 == 0 { &ours } else { &theirs }.rw_mutex("name").read();
@@ -40,6 +41,8 @@ async fn one_release_lets_all_waiting_readers_in() {
         writer.unlock().await.unwrap();
 
         timeout(DEADLINE, readers.join_all()).await.expect("all readers hold the lock at once");
+        // Each release returns at a majority, and not all at the same one.
+        assert!(ours.drain(DEADLINE).await && theirs.drain(DEADLINE).await);
         assert!(ours.rw_mutex("name").write().try_lock().await.unwrap().is_some(), "no reader is left");
     }
 }
@@ -317,7 +320,8 @@ async fn no_writer_holds_beside_anybody() {
             let lock = redsync[number as usize % redsync.len()].rw_mutex("name");
             let (history, turn) = (Arc::clone(&history), Arc::clone(&turn));
             tasks.spawn(async move {
-                while Instant::now() < end {
+                // A busy machine needs more time for enough turns.
+                while Instant::now() < end || (!is_enough(&history) && Instant::now() < end + DEADLINE) {
                     let mut random = random(turn.fetch_add(1, Ordering::Relaxed));
                     let writes = random.random_range(0..4) == 0;
                     let mutex =
@@ -358,11 +362,12 @@ async fn no_writer_holds_beside_anybody() {
         }
         timeout(DEADLINE * 3, tasks.join_all()).await.expect("everybody gets the lock, or gives up");
 
+        let has_enough = is_enough(&history);
         let mut history = history.lock().unwrap().clone();
         history.sort_by_key(|held| held.from);
         let writers = history.iter().filter(|held| held.writes).count();
         println!("{} held the lock, {writers} of them to write", history.len());
-        assert!(writers > 5 && history.len() > 20, "{writers} writers of {} are few", history.len());
+        assert!(has_enough, "{writers} writers of {} are few", history.len());
         let (mut writer, mut reader): (Option<Held>, Option<Held>) = (None, None);
         for held in history {
             let beside = [writer, reader.filter(|_| held.writes)];
@@ -374,6 +379,12 @@ async fn no_writer_holds_beside_anybody() {
             }
         }
     }
+}
+
+/// True if so many have held the lock that an overlap would show.
+fn is_enough(history: &Mutex<Vec<Held>>) -> bool {
+    let history = history.lock().unwrap();
+    history.len() > 20 && history.iter().filter(|held| held.writes).count() > 5
 }
 
 fn random(seed: u64) -> impl rand::Rng {

@@ -481,7 +481,9 @@ async fn a_fenced_lock_is_refused_if_a_majority_of_counters_is_invalid() {
             wait_until("the lock is released", DEADLINE, || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
-            redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+            // Waits for all nodes, because one that still has this lease would not name its counter in the
+            // next round.
+            redsync.mutex("name").fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
         }
     }
 }

@@ -213,6 +213,8 @@ async fn a_valid_guard_can_be_extended_with_a_restarted_minority() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
     let guard = redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock().await.unwrap();
+    // `lock` returns after two grants, and the guard must know those of the two other servers.
+    assert!(redsync.drain(DEADLINE).await);
     servers[1].kill();
     servers[1].restart();
 
@@ -240,6 +242,9 @@ async fn inspect_reports_no_withheld_votes_after_the_quarantine() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
     let expiry = Duration::from_millis(100);
+    // A new server's uptime counts from its first answer, and `check_nodes` does not wait for the last
+    // server.
+    redsync.inspect("name").await.unwrap();
     // Longer than the quarantine for this expiry.
     tokio::time::sleep(2 * expiry).await;
 
@@ -274,8 +279,9 @@ async fn the_client_releases_a_late_grant_whose_vote_is_withheld() {
     wait_until_empty(&servers, 3 * SECOND);
 }
 
-/// The uptime of a replica, in whole seconds, soon exceeds the quarantine for this expiry.
-const SHORT: Duration = Duration::from_millis(500);
+/// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half of it
+/// outlasts a stall of the machine.
+const SHORT: Duration = Duration::from_millis(900);
 
 /// Returns a replica whose uptime exceeds the quarantine for `SHORT`.
 fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {

@@ -15,6 +15,10 @@ use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// A wait that ends before a request's deadline. It outlasts a stall of the machine, in which nodes would
+/// seem to fail.
+const SHORT_WAIT: Duration = Duration::from_millis(380);
+
 /// Who works, and who waits. Fails if more work than there are slots, or two in one slot.
 struct Room {
     slots: usize,
@@ -138,6 +142,11 @@ async fn callers_get_permits_in_the_order_of_arrival() {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         let held = [0, 1].map(|_| ann.semaphore("render", 2));
         let mut held = vec![held[0].acquire().await.unwrap(), held[1].acquire().await.unwrap()];
+        // The holders leave the door and the queues in the background. Their places must not count as a
+        // caller's.
+        wait_until("the door is free and nobody waits", DEADLINE, || {
+            keys_on(&servers).iter().all(|(_, key)| key != "render" && !key.ends_with(":line"))
+        });
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = JoinSet::new();
         for number in 0..5 {
@@ -198,7 +207,8 @@ async fn the_slot_of_a_dead_holder_is_free_after_its_expiry() {
 async fn several_permits_are_acquired_all_or_none() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-        let two = ann.semaphore("render", 3).acquire_many(2).await.unwrap();
+        // A node that the holder misses would grant the waiting caller a lease, and no place.
+        let two = ann.semaphore("render", 3).fail_fast(false).acquire_many(2).await.unwrap();
         let slots: Vec<u32> = two.slots().collect();
         assert!(slots.len() == 2 && slots[0] < slots[1] && two.slot() == slots[0], "{slots:?}");
         assert!(bob.semaphore("render", 3).try_acquire_many(2).await.unwrap().is_none());
@@ -278,7 +288,7 @@ async fn a_caller_that_does_not_wait_gets_each_free_slot() {
         numbers.sort_unstable();
         assert!(numbers.into_iter().eq(0..slots));
         assert!(semaphore.try_acquire().await.unwrap().is_none());
-        let error = semaphore.clone().wait(SECOND / 5).acquire().await.unwrap_err();
+        let error = semaphore.clone().wait(SHORT_WAIT).acquire().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_contains(&error.to_string(), &["semaphore \"render:", "has not enough free slots"]);
     }
@@ -297,7 +307,7 @@ async fn a_hung_node_neither_delays_a_caller_that_does_not_wait_nor_changes_its_
         let (took, tried) = timed(semaphore.try_acquire()).await;
         assert!(tried.unwrap().is_none());
         tries.push(took);
-        let error = semaphore.clone().wait(SECOND / 5).acquire().await.unwrap_err();
+        let error = semaphore.clone().wait(SHORT_WAIT).acquire().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
     }
     // A busy machine delays some of them.
@@ -365,7 +375,7 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         let semaphore =
-            |redsync: &Redsync, slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.25);
+            |redsync: &Redsync, slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.5);
         let permit = semaphore(&ann, 2).acquire().await.unwrap();
         // The mark is renewed with the permit.
         sleep(SECOND * 2).await;
@@ -416,7 +426,7 @@ async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_no
 async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed() {
     for servers in [servers(1), servers(3)] {
         let redsync = connect(&servers).await;
-        let semaphore = |slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.25);
+        let semaphore = |slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.5);
         semaphore(1).hold_at_least(SECOND * 60).acquire().await.unwrap().release().await.unwrap();
         // The mark and the slot would have expired by now.
         sleep(SECOND * 2).await;
@@ -480,7 +490,7 @@ async fn a_caller_that_gives_up_leaves_only_the_mark() {
     let queues = || keys_on(&servers).into_iter().any(|(_, key)| key.ends_with(":line"));
 
     assert!(bob.semaphore("render", 3).try_acquire().await.unwrap().is_none());
-    let error = bob.semaphore("render", 3).wait(SECOND / 5).acquire().await.unwrap_err();
+    let error = bob.semaphore("render", 3).wait(SHORT_WAIT).acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Taken);
     let semaphore = bob.semaphore("render", 3);
     let waiting = tokio::spawn(async move { semaphore.acquire().await });

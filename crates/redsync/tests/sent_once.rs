@@ -64,7 +64,7 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
     route.proxy.reset_on_request();
     // The client cannot know whether the server applied the request. It retries the release until the lease's
     // end.
-    let mutex = route.redsync.mutex("name").expiry(Duration::from_secs(1));
+    let mutex = route.redsync.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5);
     mutex.try_lock().await.expect_err("the connection was reset");
 
     route.proxy.pass();

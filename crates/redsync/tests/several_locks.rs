@@ -22,6 +22,9 @@ use tokio::task::yield_now;
 const WORKER: &str = "REDSYNC_TEST_SETS_WORKER";
 const WORKERS: u64 = 16;
 
+/// A wait that outlasts a stall of the machine, in which nodes would seem to fail.
+const SHORT_WAIT: Duration = Duration::from_millis(400);
+
 /// 16 processes lock random sets of names that overlap. `REDSYNC_SETS` is the number of sets in all.
 #[test]
 fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
@@ -64,7 +67,9 @@ fn worker() {
             let size = random.random_range(1..=4);
             let names: Vec<&str> =
                 ["a", "b", "c", "d", "e", "f"].sample(&mut random, size).copied().collect();
-            let guards = redsync.lock_all(&names).lock().await.expect("the nodes answer");
+            // So many processes keep each other from the processors.
+            let guards =
+                redsync.lock_all(&names).timeout_factor(0.25).lock().await.expect("the nodes answer");
             for name in &names {
                 let busy = format!("busy:{name}");
                 let reply = records.ask(&["SET", &busy, &number.to_string(), "NX", "EX", "60"]).unwrap();
@@ -167,13 +172,15 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
 async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-        let taken = ann.mutex("b").lock().await.unwrap();
+        // A node that a holder misses would grant the caller a lease, and no place.
+        let taken = ann.mutex("b").fail_fast(false).lock().await.unwrap();
 
         let waiting = tokio::spawn(all(bob.lock_all(["a", "b", "c"])));
         wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("b") == 1));
 
         assert!(ann.mutex("a").try_lock().await.unwrap().is_none());
-        let later = ann.mutex("c").wait(DEADLINE).lock().await.unwrap();
+        wait_until("the later lock is free", DEADLINE, || servers.iter().all(|it| it.get("c").is_none()));
+        let later = ann.mutex("c").fail_fast(false).wait(DEADLINE).lock().await.unwrap();
         taken.unlock().await.unwrap();
         wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("c") == 1));
         later.unlock().await.unwrap();
@@ -234,7 +241,7 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     let redsync = connect_to(&server).await;
     let reports = Arc::new(Mutex::new(Vec::new()));
     let told = Arc::clone(&reports);
-    let locks = redsync.lock_all(["a", "b", "c"]).expiry(Duration::from_secs(1)).timeout_factor(0.25);
+    let locks = redsync.lock_all(["a", "b", "c"]).expiry(Duration::from_secs(1)).timeout_factor(0.5);
     let guards =
         locks.on_lost(move |lost| told.lock().unwrap().push(lost.name().to_string())).lock().await.unwrap();
 
@@ -271,7 +278,7 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
         assert!(servers.iter().filter(|server| server.get(name).is_some()).count() <= 1, "{name} is held");
     }
     wait_until("nothing is left", soon, || !is_left());
-    for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(Duration::from_millis(100))] {
+    for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(SHORT_WAIT)] {
         let error = three().wait(wait).lock().await.unwrap_err();
         assert_eq!((error.kind(), error.name().unwrap().as_str()), (ErrorKind::Taken, "b"));
         wait_until("nothing is left", soon, || !is_left());
@@ -294,7 +301,7 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
         let error = redsync.lock_all(["a", "b", "c"]).lock().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
         assert_contains(&error.to_string(), &["lock \"b\"", "would deadlock"]);
-        let limited = redsync.lock_all(["a", "b"]).wait(Duration::from_millis(20)).lock().await;
+        let limited = redsync.lock_all(["a", "b"]).wait(SHORT_WAIT).lock().await;
         assert_eq!(limited.unwrap_err().kind(), ErrorKind::Taken, "a wait with a limit cannot deadlock");
         held.unlock().await.unwrap();
     };

@@ -173,8 +173,9 @@ async fn waiters_enter_the_queue_again_after_the_file_was_deleted() {
     let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
     let waiter = queue_up(&theirs, &path);
 
-    for file in std::fs::read_dir(directory.path()).unwrap() {
-        std::fs::remove_file(file.unwrap().path()).unwrap();
+    // The database goes last, because the waiter then makes new files at once.
+    for file in ["locks.db-shm", "locks.db-wal", "locks.db"] {
+        std::fs::remove_file(directory.path().join(file)).unwrap();
     }
 
     // The lease disappeared with the file.
@@ -459,6 +460,6 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert_contains(&text, &["message: no quorum", "is the disk full?", "locks.db"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let locked = runtime.block_on(over(&path).mutex("name").try_lock()).unwrap();
+    let locked = runtime.block_on(over(&path).mutex("name").timeout_factor(0.25).try_lock()).unwrap();
     drop(locked.expect("with room again, the lock is free"));
 }

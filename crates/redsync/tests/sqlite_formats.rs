@@ -20,7 +20,8 @@ async fn file() -> (TempDir, PathBuf, Connection) {
 /// Opens the file as a new process does. Leaves the lease behind. Returns false if the lock is taken.
 async fn takes(path: &Path, name: &str) -> Result<bool, Error> {
     let redsync = Redsync::new(SqliteNode::new(path))?;
-    Ok(redsync.mutex(name).try_lock().await?.map(redsync::Guard::into_lease).is_some())
+    // The one request may have to make the file and to reserve its space.
+    Ok(redsync.mutex(name).timeout_factor(0.25).try_lock().await?.map(redsync::Guard::into_lease).is_some())
 }
 
 /// The first release refuses each other number.

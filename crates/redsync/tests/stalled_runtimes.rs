@@ -87,7 +87,7 @@ fn block_without_runtime<T>(future: impl Future<Output = T>, deadline: Duration)
 fn unlock_without_runtime(expiry: Duration, server: &RedisServer) -> (Runtime, Result<(), Error>) {
     let runtime = multi_thread(1);
     let redsync = runtime.block_on(connect_to(server));
-    let guard = runtime.block_on(redsync.mutex("name").expiry(expiry).lock()).unwrap();
+    let guard = runtime.block_on(redsync.mutex("name").expiry(expiry).timeout_factor(0.9).lock()).unwrap();
     let (_, unlocked) = block_without_runtime(guard.unlock(), DEADLINE);
     (runtime, unlocked)
 }
@@ -130,10 +130,11 @@ fn a_task_that_blocks_its_worker_keeps_its_own_guard() {
         let runtime = multi_thread(4);
         let redsync = runtime.block_on(connect_to(&server));
         let busy = runtime.spawn(async move {
-            let guard = redsync.mutex("name").expiry(300 * MILLIS).lock().await.unwrap();
+            // If the machine stalls for this expiry, the call fails, and only this round with it.
+            let locked = redsync.mutex("name").expiry(300 * MILLIS).lock().await;
             // Stands for a handler that computes.
             thread::sleep(SECOND);
-            guard.is_valid()
+            locked.is_ok_and(|guard| guard.is_valid())
         });
         runtime.block_on(busy).unwrap()
     });
@@ -149,12 +150,13 @@ fn a_task_that_blocks_its_worker_does_not_stop_renewal_of_other_guards() {
         let guard = runtime.block_on(redsync.mutex("first").expiry(400 * MILLIS).lock()).unwrap();
         let busy = runtime.spawn(async move {
             // This guard's renewal is due first, so the keeper must recalculate its timer.
-            let _own = redsync.mutex("second").expiry(200 * MILLIS).lock().await.unwrap();
+            let own = redsync.mutex("second").expiry(200 * MILLIS).lock().await;
             // Stands for a handler that computes.
             thread::sleep(SECOND);
+            // If the machine stalls for this expiry, the call fails, and only this round with it.
+            own.is_ok()
         });
-        runtime.block_on(busy).unwrap();
-        guard.is_valid()
+        runtime.block_on(busy).unwrap() && guard.is_valid()
     });
     assert!(is_held, "the guard was lost in every round");
 }
@@ -229,12 +231,16 @@ fn a_guard_is_renewed_although_the_runtime_of_earlier_guards_stands_still() {
 /// Returns how many of 200 guards are lost if their runtime ends during renewal while another runtime uses
 /// the same `Redsync`.
 fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
+    // The other runtime has half a second to connect and to renew them all.
+    const EXPIRY: Duration = Duration::from_secs(2);
+    // Nothing has released the leases of the last round.
+    server.flushall();
     let (ending, another) = (multi_thread(1), multi_thread(2));
     let redsync = ending.block_on(connect_to(server));
     let guards = ending.block_on(async {
         let mut guards = Vec::new();
         for number in 0..200 {
-            guards.push(redsync.mutex(number.to_string()).expiry(SECOND).lock().await.unwrap());
+            guards.push(redsync.mutex(number.to_string()).expiry(EXPIRY).lock().await.unwrap());
         }
         guards
     });
@@ -247,7 +253,7 @@ fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
         pending::<()>().await;
         drop(alive);
     });
-    thread::sleep(guards[199].remaining().saturating_sub(SECOND * 6 / 10));
+    thread::sleep(guards[199].remaining().saturating_sub(EXPIRY * 6 / 10));
     ending.shutdown_background();
     free.send(()).unwrap();
     is_alive.recv().expect_err("the runtime drops its tasks");

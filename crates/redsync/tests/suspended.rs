@@ -7,7 +7,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::pin::{Pin, pin};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Poll;
 use std::thread;
 use std::time::Duration;
@@ -88,11 +88,19 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
     command.env(HOLDER, format!("{} {name}", server.url())).stdout(Stdio::piped());
     let mut holder = Holder(command.spawn().unwrap());
     let written = BufReader::new(holder.0.stdout.take().unwrap());
-    let reading = thread::spawn(move || {
-        let lines = written.lines().map(|line| line.expect("the holder writes text"));
-        lines.filter_map(|line| parsed(&line)).collect::<Vec<Line>>()
+    let lines = Arc::new(Mutex::new(Vec::<Line>::new()));
+    let reading = thread::spawn({
+        let lines = Arc::clone(&lines);
+        move || {
+            for line in written.lines() {
+                lines.lock().unwrap().extend(parsed(&line.expect("the holder writes text")));
+            }
+        }
     });
-    wait_until("the lock is held", DEADLINE, || server.get(&name).is_some());
+    wait_until("the holder works and waits under the lock", DEADLINE, || {
+        let lines = lines.lock().unwrap();
+        ["work", "wait"].into_iter().all(|who| lines.iter().filter(|line| line.who == who).count() > 50)
+    });
     // Long enough for a renewal, and different in each round.
     thread::sleep(Duration::from_millis(600 + rand::random_range(0..300)));
 
@@ -105,7 +113,8 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
     holder.signal("-CONT");
 
     wait_until("the holder ends", DEADLINE, || holder.0.try_wait().unwrap().is_some());
-    let lines = reading.join().unwrap();
+    reading.join().unwrap();
+    let lines = std::mem::take(&mut *lines.lock().unwrap());
     let next_holder_is_unaffected = server.get(&name).as_deref() == Some(rival.token().as_str());
     Round { lines, next_holder_is_unaffected }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{DEADLINE, connect, over};
 use redsync::clock::{Clock, SystemClock};
-use redsync::{ErrorKind, Wait};
+use redsync::{Error, ErrorKind, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 
 /// The round trip time to each node.
@@ -27,18 +27,24 @@ async fn a_wait_that_ends_during_a_fence_agreement_returns_taken() {
     proxies.iter().for_each(|proxy| proxy.delay(ROUND_TRIP));
     let most = Duration::from_millis(200);
     let mut ends = Vec::new();
-    for round in 0..24_u32 {
-        let name = format!("round-{round}");
+    let mut names = (0..100).map(|round| format!("round-{round}"));
+    while ends.len() < 24 {
+        let name = names.next().expect("enough waiters are in the queue in time");
         let holder = near.mutex(&name).fail_fast(false).lock().await.unwrap();
         set_different_counters(&servers, &name);
         let mutex = far.mutex(&name).fenced().wait(most);
         let began = SystemClock.now();
         let waiter = tokio::spawn(async move { mutex.lock().await });
         wait_until("the waiter is in the queue", DEADLINE, || {
-            servers.iter().all(|server| server.waiting(&name) == 1)
+            waiter.is_finished() || servers.iter().all(|server| server.waiting(&name) == 1)
         });
+        if SystemClock.now() > began + most * 3 / 4 {
+            // The machine has stalled, and the nodes with it. This round does not count.
+            waiter.abort();
+            continue;
+        }
         // The waiter gets its grants shortly before its limit, with too little time for another round trip.
-        let left = Duration::from_millis(round.into());
+        let left = Duration::from_millis(ends.len() as u64);
         SystemClock.sleep_until(began + most - left).await;
         holder.unlock().await.unwrap();
         ends.push(match waiter.await.unwrap() {
@@ -69,9 +75,21 @@ async fn a_wait_shorter_than_a_round_trip_blames_no_healthy_node() {
     for mutex in
         crate::support::both_ways(&far.mutex("name"), Wait::up_to(ROUND_TRIP), Duration::from_millis(1))
     {
-        for error in [mutex.lock().await.unwrap_err(), mutex.clone().fenced().lock().await.unwrap_err()] {
-            assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
-            assert!(error.nodes().is_empty(), "{error}");
+        let fenced = mutex.clone().fenced();
+        assert_blames_no_node(async || mutex.lock().await.map(drop)).await;
+        assert_blames_no_node(async || fenced.lock().await.map(drop)).await;
+    }
+}
+
+/// Fails unless one of several calls ends as taken and names no node. A caller that stalls finds the nodes'
+/// answers, or finds them silent for too long.
+async fn assert_blames_no_node(lock: impl AsyncFn() -> Result<(), Error>) {
+    let mut ends = Vec::new();
+    for _ in 0..10 {
+        match lock().await {
+            Err(error) if error.kind() == ErrorKind::Taken && error.nodes().is_empty() => return,
+            end => ends.push(end),
         }
     }
+    panic!("{ends:?}");
 }

@@ -136,9 +136,12 @@ async fn errors_escape_and_shorten_server_text_and_omit_the_password() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_outlasts_a_server_without_free_connections() {
     let server = RedisServer::builder().config("maxclients", "1").start();
-    // The testkit's own connection has closed. This one uses up the limit.
-    let mut first = redsync_testkit::Client::connect(server.address()).unwrap();
-    first.ask(&["PING"]).unwrap();
+    // This connection uses up the limit, once the server has noticed the end of the testkit's own.
+    let mut first = None;
+    wait_until("the server accepts one client", DEADLINE, || {
+        let client = first.insert(redsync_testkit::Client::connect(server.address()).unwrap());
+        client.ask(&["PING"]).is_ok_and(|reply| reply.error().is_none())
+    });
     let redsync = over([server.url()]);
 
     let error = redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err();
@@ -246,7 +249,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
 }
 
 async fn refused_before_deadline(redsync: &Redsync) -> Error {
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
+    let mutex = redsync.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5);
     timeout(DEADLINE, mutex.lock()).await.expect("waiting ends").unwrap_err()
 }
 
