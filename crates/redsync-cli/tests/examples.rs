@@ -88,8 +88,9 @@ fn no_example_runs_its_command_while_another_client_holds_the_lock() {
 fn the_lock_example_fails_if_its_lease_expires_too_early() {
     let site = Site::new();
     let example = all().into_iter().find(|example| example.text.contains("redsync lock")).unwrap();
+    // The store has a quarter of the expiry for each answer, also to `unlock`.
     let outcome =
-        site.run(&example.text.replace("--expiry 1h", "--expiry 300ms").replace("./deploy", "sleep 1"));
+        site.run(&example.text.replace("--expiry 1h", "--expiry 1500ms").replace("./deploy", "sleep 2"));
     assert_eq!(outcome.code, Some(1), "{outcome}");
     assert!(outcome.stderr.contains("its lease has ended"), "{outcome}");
 }
@@ -246,12 +247,12 @@ fn of_crontab() -> Example {
     Example { setup, text: lines.next().unwrap().splitn(6, ' ').last().unwrap().to_owned() }
 }
 
-/// Shortens the waits in a script.
+/// Shortens the waits in a script. A wait that ends before the first answer would exit with 69.
 fn shortly(script: &str) -> String {
     let mut words: Vec<&str> = script.split(' ').collect();
     for at in 1..words.len() {
         if words[at - 1] == "--wait" {
-            words[at] = if words[at].ends_with(')') { "200ms)" } else { "200ms" };
+            words[at] = if words[at].ends_with(')') { "700ms)" } else { "700ms" };
         }
     }
     words.join(" ")
@@ -353,6 +354,8 @@ impl Site {
             let mut locks = locks_on(server);
             // `once` and `run --slots` leave a mark.
             locks.retain(|name| !name.contains(":done:") && !name.ends_with(":slots"));
+            // The rival is not the example, and its `unlock` does not wait for a slow node.
+            locks.retain(|name| !server.command(&["GET", name]).to_string().contains("@rival"));
             assert_eq!(locks, Vec::<String>::new(), "{example:?}");
         }
         for name in ["backup", "nightly-backup", "hello", "deploy"] {

@@ -113,8 +113,10 @@ fn extend_adds_no_fence_to_a_lease() {
 #[test]
 fn status_shows_the_holders_fence() {
     let servers = servers(3);
-    for machine in [Machine::new(), Machine::with_nodes([&servers[0]]), Machine::with_nodes(&servers)] {
-        let locked = json(&machine.lock(&format!("-q --json {LONG}")));
+    // Without nodes, the machine uses its local store.
+    for nodes in [&servers[..0], &servers[..1], &servers] {
+        let machine = Machine::with_nodes(nodes);
+        let locked = json(&machine.lock_on_all(nodes, &format!("-q --json {LONG}")));
         let fence = &locked["fence"];
         let text = machine.redsync(["status", "-q", "backup"]);
         assert!(first_line(&text).ends_with(&format!("Z); latest fence {fence}")), "{text}");
@@ -136,7 +138,8 @@ fn status_shows_the_holders_fence() {
 fn status_shows_a_fence_only_if_a_majority_agrees() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let fence = number(machine.lock(&format!("--json {LONG}")).split("\"fence\":").nth(1).unwrap());
+    let locked = machine.lock_on_all(&servers, &format!("--json {LONG}"));
+    let fence = number(locked.split("\"fence\":").nth(1).unwrap());
     // Simulates a failed attempt that raised one node's counter.
     let counted = |server: &RedisServer, fence: u64| server.set(COUNTER, &fence.to_string(), None);
     counted(&servers[0], fence + 9);

@@ -76,7 +76,7 @@ fn run_waits_for_restarted_nodes_and_says_so() {
 fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
-    let outcome = machine.run_sh("--wait 1s --expiry 200ms --at-least 1h report", "true");
+    let outcome = machine.run_sh("--wait 1s --expiry 2s --at-least 1h report", "true");
     assert_eq!(outcome.code, Some(69), "{outcome}");
     let note = "redsync: waiting for lock \"report\": restarted nodes do not vote for another ";
     let time = outcome.stderr.strip_prefix(note).expect(&outcome.stderr);
@@ -136,18 +136,23 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
     let others = servers(2);
     let several = Machine::with_nodes(others.iter().chain([&evicting]));
     let single = Machine::with_nodes([&evicting]);
-    for machine in [&several, &single] {
+    // The warning needs the answers of all nodes, and no command waits for a slow minority.
+    for (machine, tries) in [(&several, 20), (&single, 1)] {
         for arguments in [
             vec!["run", "--quiet", "backup", "--", "true"],
             vec!["status", "--quiet", "backup"],
             vec!["lock", "--quiet", "backup"],
         ] {
-            let outcome = machine.redsync(&arguments);
-            assert_eq!(outcome.code, Some(0), "{arguments:?}: {outcome}");
-            assert!(names(&outcome, &evicting), "{arguments:?}: {outcome}");
-            assert_eq!(outcome.stderr.lines().count(), 1, "{arguments:?}: {outcome}");
+            let warns = |_: u32| {
+                let outcome = machine.redsync(&arguments);
+                others.iter().chain([&evicting]).for_each(RedisServer::flushall);
+                assert_eq!(outcome.code, Some(0), "{arguments:?}: {outcome}");
+                let is_named = names(&outcome, &evicting);
+                assert_eq!(outcome.stderr.lines().count(), usize::from(is_named), "{arguments:?}: {outcome}");
+                is_named
+            };
+            assert!((0..tries).any(warns), "{arguments:?} does not warn");
         }
-        evicting.flushall();
     }
     let json = single.redsync(["status", "--json", "backup"]);
     assert_eq!(object(&json.stderr)["warning"], "unfit_node", "{json}");
@@ -243,6 +248,7 @@ fn the_command_locks_on_the_primary_that_sentinels_name() {
     let sentinels = Sentinels::builder().replicas(1).start();
     let url = format!("{}?failover=0s", sentinels.url("mymaster"));
     let machine = Machine::with_urls(&url);
-    let outcome = machine.redsync(["--max-expiry", "1s", "run", "--expiry", "1s", "backup", "echo", "done"]);
+    let outcome =
+        machine.redsync("--max-expiry 1s run --expiry 1s --timeout-factor 0.25 backup echo done".split(' '));
     assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "done\n"), "{outcome}");
 }

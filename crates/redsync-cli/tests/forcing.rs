@@ -1,5 +1,6 @@
 //! `unlock --force`: takes a lock from its holder.
 
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::time::{Duration, Instant};
 
 use crate::support::{Machine, SOON};
@@ -10,11 +11,13 @@ use serde_json::Value;
 fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let holder = machine.start_sh(
-        "--expiry 6s --owner web-1 backup",
-        "echo $REDSYNC_FENCE > fence; trap 'echo told > told; exit 9' TERM; while :; do sleep 0.05; done",
-    );
-    let former: u64 = machine.wait_for_file("fence").parse().unwrap();
+    let holder =
+        machine.start_sh("--expiry 6s --owner web-1 backup", "echo $$ $REDSYNC_FENCE > held; exec sleep 60");
+    let held = machine.wait_for_file("held");
+    let (group, former) = held.split_once(' ').unwrap();
+    let former: u64 = former.parse().unwrap();
+    // After a loss, a trap has only 20 ms. The status of a group member shows that SIGTERM came first.
+    let mut member = machine.shell("exec sleep 60").process_group(group.parse().unwrap()).spawn().unwrap();
     let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     let since = Instant::now();
     assert_eq!(forced.code, Some(0), "{forced}");
@@ -29,7 +32,7 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
         "{forced}"
     );
 
-    machine.wait_for_file("told");
+    assert_eq!(member.wait().unwrap().signal(), Some(15));
     // A third of the expiry, and some time for a busy machine.
     assert!(since.elapsed() < Duration::from_secs(4), "it took {:?}", since.elapsed());
     let outcome = holder.outcome();

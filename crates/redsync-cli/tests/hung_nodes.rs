@@ -70,14 +70,18 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
 fn run_reports_a_duplicate_server_that_answers_late_and_ignores_its_vote() {
     let servers = servers(2);
     let proxy = Proxy::before(&servers[0]);
-    proxy.delay(Duration::from_millis(150));
+    // Until the command runs, because redsync refuses a duplicate that answers before the majority.
+    proxy.hold();
     let urls = format!("{},{},{}", servers[0].url(), servers[1].url(), proxy.url());
     let machine = Machine::with_urls(&urls);
     machine.fifo("go");
-    let running = machine.start_sh("name", "read line < go");
+    let running = machine.start_sh("name", "echo > started; read line < go");
+    machine.wait_for_file("started");
+    proxy.pass();
     wait_until("redsync reports the duplicate", SOON, || {
         running.stderr().contains("is the same server as another")
     });
+    proxy.delay(Duration::from_millis(150));
     std::fs::write(machine.path("go"), "\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(0), "{outcome}");

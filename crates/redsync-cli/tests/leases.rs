@@ -84,7 +84,8 @@ fn lock_and_extend_print_the_lease_and_its_facts_as_json() {
 #[test]
 fn a_lock_without_an_extension_expires() {
     let machine = Machine::new();
-    let lease = machine.lock("--expiry 300ms backup");
+    // The store has a quarter of this time for each answer, also to `extend` and `unlock`.
+    let lease = machine.lock("--expiry 1500ms backup");
     let next = machine.run_sh("--wait 10s backup", "true");
     assert_eq!(next.code, Some(0), "{next}");
     for command in ["extend", "unlock"] {
@@ -286,7 +287,7 @@ fn status_shows_the_answer_of_each_node() {
     assert!(free.stdout.starts_with("backup is free\n  redis://127.0.0.1:"), "{free}");
     assert_eq!(free.stdout.matches(": free\n").count(), 3, "{free}");
 
-    machine.lock("--owner web-2 backup");
+    machine.lock_on_all(&servers, "--owner web-2 backup");
     servers[2].kill();
     let held = machine.redsync(["status", "backup"]);
     assert_eq!(held.code, Some(0), "{held}");
@@ -329,7 +330,7 @@ fn status_reports_a_key_that_never_expires() {
 fn a_lease_outlives_the_process_that_took_it() {
     let machine = Machine::new();
     let lease = machine.lock("--expiry 1m backup");
-    let rival = machine.run_sh("--wait 300ms backup", "true");
+    let rival = machine.run_sh("--wait 1s backup", "true");
     assert_eq!(rival.code, Some(75), "{rival}");
     assert!(rival.took < Duration::from_secs(5), "{rival}");
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));

@@ -11,7 +11,8 @@ use rustix::process::Signal;
 fn run_ends_a_command_at_its_maximum_hold_and_says_so() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        let running = machine.start_sh("-q --expiry 1s --max-hold 3s backup", "echo $$ > pid; exec sleep 60");
+        // The command has a sixth of the expiry to end. After that, redsync reports a late end.
+        let running = machine.start_sh("-q --expiry 2s --max-hold 3s backup", "echo $$ > pid; exec sleep 60");
         let pid = machine.wait_for_file("pid");
         let outcome = running.outcome();
         assert_eq!(outcome.code, Some(74), "{outcome}");

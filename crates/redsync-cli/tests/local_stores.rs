@@ -114,10 +114,9 @@ fn commas_semicolons_blanks_and_newlines_separate_nodes() {
         format!("{a}; {b} ;{c};"),
     ] {
         let machine = Machine::with_urls(&list);
-        let lease = machine.lock("backup");
-        for server in &servers {
-            assert!(!locks_on(server).is_empty(), "{list:?}");
-        }
+        println!("{list:?}");
+        // Fails if redsync misses a node of the list.
+        let lease = machine.lock_on_all(&servers, "backup");
         let unlocked = machine.redsync(["unlock", &lease]);
         assert_eq!(unlocked.code, Some(0), "{unlocked}");
     }
@@ -281,10 +280,8 @@ fn privately(machine: &Machine, script: &str) -> Outcome {
                    nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"; }; \
                    second() { setpriv --reuid=2000 --regid=2000 --clear-groups \"$@\"; }; \
                    root() { \"$@\"; }; ";
-    let copy = machine.path("redsync");
-    fs::copy(env!("CARGO_BIN_EXE_redsync"), &copy).unwrap();
-    fs::set_permissions(copy.parent().unwrap(), Permissions::from_mode(0o755)).unwrap();
-    fs::set_permissions(copy, Permissions::from_mode(0o755)).unwrap();
+    machine.install(env!("CARGO_BIN_EXE_redsync"), "redsync", "755");
+    fs::set_permissions(machine.path("."), Permissions::from_mode(0o755)).unwrap();
     // This line proves that unshare(1) itself has succeeded.
     let mut command = machine.shell("exec unshare --mount sh -c \"echo unshared >&2; $script\"");
     let mut outcome = finish(command.env("script", format!("{prelude}{script}")));

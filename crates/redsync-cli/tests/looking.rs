@@ -127,6 +127,8 @@ fn ls_prints_one_line_for_each_held_lock() {
         machine.lock("--expiry 1h other");
         let released = machine.lock("--expiry 1h released");
         machine.redsync(["unlock", &released]);
+        // `unlock` does not wait for a slow node, and `ls --json` would list the lease there.
+        nodes.iter().for_each(|node| drop(node.command(&["DEL", "released"])));
 
         let text = machine.redsync(["ls", "nightly-*"]);
         let lines: Vec<&str> = text.stdout.lines().collect();
@@ -221,7 +223,7 @@ fn ls_hides_other_keys_and_all_shows_possible_locks() {
 fn ls_shows_contended_locks_only_with_verbose() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let lease = machine.lock("--owner web-1 --expiry 1h backup");
+    let lease = machine.lock_on_all(&servers, "--owner web-1 --expiry 1h backup");
     let token = servers[0].get("backup").unwrap();
     servers[1].command(&["DEL", "backup"]);
     servers[2].set("backup", &token.replace("web-1", "web-2"), Some(600_000));
@@ -244,7 +246,7 @@ fn ls_shows_contended_locks_only_with_verbose() {
 fn ls_needs_a_majority_and_reports_failed_nodes() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    machine.lock("--expiry 1h backup");
+    machine.lock_on_all(&servers, "--expiry 1h backup");
     servers[0].kill();
     let outcome = machine.redsync(["ls"]);
     assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1), "{outcome}");

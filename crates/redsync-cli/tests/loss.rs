@@ -163,7 +163,8 @@ fn run_ends_an_orphan_in_another_session_after_a_loss() {
 fn run_spares_processes_that_are_older_than_the_command() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let script = "sleep 60 & echo $! > before; exec $redsync run --expiry 1s backup sh -c 'echo $$ > pid; exec sleep 60'";
+    let script = "sleep 60 & echo $! > before; exec $redsync run --expiry 1s --timeout-factor 0.25 backup \
+                  sh -c 'echo $$ > pid; exec sleep 60'";
     let running = Running::start(&mut machine.shell(script));
     let before = machine.wait_for_file("before");
     machine.wait_for_file("pid");
@@ -228,6 +229,10 @@ fn the_lock_survives_a_rolling_restart_of_servers_without_persistence() {
     let go = machine.fifo("go");
     let running = machine.start_sh("--expiry 3s backup", "echo $REDSYNC_TOKEN > token; read line < go");
     let token = machine.wait_for_file("token");
+    // The command starts at a majority, which would not survive the first restart.
+    wait_until("all nodes have the lease", SOON, || {
+        servers.iter().all(|server| server.get("backup").is_some())
+    });
     for server in &servers {
         server.restart();
         wait_until("the lease is there again", SOON, || server.get("backup").as_ref() == Some(&token));

@@ -82,7 +82,8 @@ fn redsync_detects_a_deadlock_without_redsync_held() {
 fn an_outer_run_ends_the_command_of_an_inner_run() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let script = "exec $redsync run -q --expiry 1s backup -- env -u REDSYNC_NODES $redsync run -q --expiry 1h other -- \
+    let script = "exec $redsync run -q --expiry 1s --timeout-factor 0.25 backup -- \
+                  env -u REDSYNC_NODES $redsync run -q --expiry 1h other -- \
                   sh -c 'trap : TERM; echo $$ > pid; while :; do sleep 0.02; done'";
     let running = Running::start(&mut machine.shell(script));
     let pid = machine.wait_for_file("pid");

@@ -42,9 +42,9 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
     assert!(runs.len() as u64 >= seconds / (every + 1), "{log}");
     for pair in runs.windows(2) {
         let between = pair[1] - pair[0];
-        // Up to a second late on a busy machine.
+        // Up to a second late on a busy machine. A job that writes its time late also shortens the next gap.
         assert!(
-            (every as f64 - 0.2..every as f64 + 1.0).contains(&between),
+            (every as f64 - 0.5..every as f64 + 1.0).contains(&between),
             "{between} s between two runs: {log}"
         );
     }
@@ -103,7 +103,7 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let once = |options: &str| {
-        let words = format!("once {options} --every 24h --expiry 500ms backup echo ran");
+        let words = format!("once {options} --every 24h --expiry 500ms --timeout-factor 0.5 backup echo ran");
         machine.redsync(words.split_whitespace())
     };
     let refused = once("");

@@ -243,7 +243,6 @@ fn the_watcher_ends_with_a_redsync_that_was_killed_while_it_waited() {
     let machine = Machine::new();
     let _holder = machine.hold("backup");
     let waiter = machine.start_sh("backup", ":");
-    wait_until("it has a watcher", SOON, || find_watcher(&waiter).is_some());
     let watcher = watcher_of(&waiter);
     kill_outright(waiter);
     wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
@@ -254,9 +253,10 @@ fn a_watcher_that_died_during_the_wait_is_replaced() {
     let machine = Machine::new();
     let holder = machine.hold("backup");
     let waiter = machine.start_sh("backup", "echo $$ > pid; exec sleep 60");
-    wait_until("it has a watcher", SOON, || find_watcher(&waiter).is_some());
-    kill(&watcher_of(&waiter));
-    wait_until("the watcher is gone", SOON, || find_watcher(&waiter).is_none());
+    let watcher = watcher_of(&waiter);
+    kill(&watcher);
+    // A dying process loses its arguments before it closes its pipe.
+    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
     drop(holder);
     machine.wait_for_file("pid");
     watcher_of(&waiter);
@@ -268,6 +268,9 @@ fn the_watcher_finds_a_command_that_started_while_redsync_died() {
     let token = "0123456789abcdef0123456789abcdef01234567";
     let mut command =
         Command::new("sleep").arg("60").env("REDSYNC_TOKEN", format!("{token}@host:1")).spawn().unwrap();
+    // `spawn` may return before /proc shows the environment.
+    let environment = || fs::read(format!("/proc/{}/environ", command.id())).unwrap_or_default();
+    wait_until("the command has its token", SOON, || String::from_utf8_lossy(&environment()).contains(token));
     let mut watcher = Command::new(env!("CARGO_BIN_EXE_redsync"))
         .args(["__watch", "1"])
         .stdin(Stdio::piped())
@@ -279,10 +282,11 @@ fn the_watcher_finds_a_command_that_started_while_redsync_died() {
     assert!(watcher.wait().unwrap().success());
 }
 
-/// The watcher of a running redsync.
+/// Waits for the watcher of a running redsync. /proc shows its arguments only a while after its start.
 #[track_caller]
 fn watcher_of(redsync: &Running) -> String {
-    find_watcher(redsync).expect("it has a watcher")
+    wait_until("it has a watcher", SOON, || find_watcher(redsync).is_some());
+    find_watcher(redsync).unwrap()
 }
 
 fn find_watcher(redsync: &Running) -> Option<String> {
@@ -313,13 +317,12 @@ fn on_lost_warn_spares_the_command_of_a_killed_redsync() {
 #[test]
 fn run_starts_its_command_after_its_own_file_was_deleted() {
     let machine = Machine::new();
-    let copy = machine.path("redsync");
-    fs::copy(env!("CARGO_BIN_EXE_redsync"), &copy).unwrap();
+    machine.install(env!("CARGO_BIN_EXE_redsync"), "redsync", "755");
     let holder = machine.hold("backup");
     let mut command = machine.shell("exec ./redsync run -v backup -- echo mine > mine");
     let waiter = Running::start(&mut command);
     wait_until("the waiter has started", SOON, || waiter.stderr().contains("this machine only"));
-    fs::remove_file(&copy).unwrap();
+    fs::remove_file(machine.path("redsync")).unwrap();
     drop(holder);
     let outcome = waiter.outcome();
     assert_eq!(outcome.code, Some(0), "{outcome}");

@@ -161,6 +161,11 @@ fn a_killed_waiter_does_not_delay_the_next_one() {
         doomed.signal(Signal::KILL);
         let killed = doomed.outcome();
         assert_eq!(ended_by(&killed), Some(9), "{killed}");
+        // A server that has not noticed the closed connection would grant the lock to the dead waiter.
+        wait_until("only the holder and the next waiter are connected", SOON, || {
+            let clients = |server: &RedisServer| server.command(&["CLIENT", "LIST"]);
+            servers.iter().all(|server| clients(server).text().matches(" addr=127.0.0.1:").count() <= 2)
+        });
         holder.signal(Signal::TERM);
         // The dead waiter's place would last for an hour.
         assert_eq!(machine.wait_for_file("mine"), "mine");
@@ -230,6 +235,7 @@ fn time_between_commands(machine: &Machine, round: usize) -> Duration {
     let script = format!("echo held > {held}; read line < {go}; date +%s%N > {ended}");
     let holder = machine.start_sh(LONG, &script);
     machine.wait_for_file(&held);
+    wait_for_all_grants(machine);
     let waiter = queue(machine, "w1", &format!("date +%s%N > {began}"));
     fs::write(pipe, "go\n").unwrap();
     for outcome in [holder.outcome(), waiter.outcome()] {
@@ -245,7 +251,16 @@ fn time_between_commands(machine: &Machine, round: usize) -> Duration {
 fn hold(machine: &Machine) -> Running {
     let running = machine.start_sh(&format!("--owner web-2:311 {LONG}"), "echo held > held; exec sleep 60");
     machine.wait_for_file("held");
+    wait_for_all_grants(machine);
     running
+}
+
+/// Waits until the holder has every node. It starts at a majority, and a waiter could get a slow node first.
+#[track_caller]
+fn wait_for_all_grants(machine: &Machine) {
+    wait_until("all nodes grant the lock", SOON, || {
+        status(machine)["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "held")
+    });
 }
 
 /// Starts a waiter, and waits until it is the last one in the queue of every node.

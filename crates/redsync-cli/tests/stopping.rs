@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 
-use crate::support::{Machine, Running, SOON, is_stopped, locks_on, run_arguments};
+use crate::support::{Machine, Running, SOON, is_alive, is_stopped, locks_on, run_arguments};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
 
@@ -24,10 +24,11 @@ fn redsync_and_its_command_stop_and_continue_together() {
     for _ in 0..3 {
         running.signal(Signal::TSTP);
         wait_until("both are stopped", SOON, || is_stopped(&redsync) && is_stopped(&command));
-        let left = server.pttl("backup");
+        // Shortens the lease, so that its extension shows for long.
+        server.command(&["PEXPIRE", "backup", "600000"]);
         running.signal(Signal::CONT);
         wait_until("both go on", SOON, || !is_stopped(&redsync) && !is_stopped(&command));
-        wait_until("the lock is extended at once", SOON, || server.pttl("backup") > left);
+        wait_until("the lock is extended at once", SOON, || server.pttl("backup") > 600_000);
     }
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
@@ -94,11 +95,21 @@ fn on_lost_warn_continues_a_stopped_command_whose_lock_expired() {
 
 #[test]
 fn run_exits_with_the_code_of_a_command_that_ends_at_sigtstp() {
-    let machine = Machine::new();
-    let script = "trap 'kill -KILL $!; exit 4' TSTP; sleep 60 & echo ready > ready; wait";
-    let running = start_as_job(&machine, "backup", script);
-    machine.wait_for_file("ready");
-    running.signal(Signal::TSTP);
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(4), "{outcome}");
+    // Repeats, because redsync stops a command that needs more than 100 ms to end, and then itself.
+    wait_until("redsync ends without a stop", SOON, || {
+        let machine = Machine::new();
+        let script = "trap 'kill -KILL $!; exit 4' TSTP; sleep 60 & echo ready > ready; wait";
+        let running = start_as_job(&machine, "backup", script);
+        machine.wait_for_file("ready");
+        running.signal(Signal::TSTP);
+        let redsync = running.pid().to_string();
+        wait_until("redsync ends or stops", SOON, || !is_alive(&redsync) || is_stopped(&redsync));
+        if is_stopped(&redsync) {
+            running.signal(Signal::CONT);
+            return false;
+        }
+        let outcome = running.outcome();
+        assert_eq!(outcome.code, Some(4), "{outcome}");
+        true
+    });
 }

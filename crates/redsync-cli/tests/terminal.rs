@@ -11,6 +11,7 @@ use crate::support::{Machine, SOON, is_stopped};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::tcgetpgrp;
 
 /// A pseudo-terminal with a shell script in its foreground.
 struct Terminal {
@@ -63,6 +64,15 @@ impl Terminal {
             // Polls, because a change of the screen is no event.
             thread::sleep(Duration::from_millis(5));
         }
+    }
+
+    /// Waits until the command runs in the foreground. If it reads before that, it stops. redsync then
+    /// continues it, which discards a suspend key.
+    #[track_caller]
+    fn wait_for_foreground(&self, command: &str) {
+        wait_until("the command has the terminal", SOON, || {
+            tcgetpgrp(&self.keyboard).is_ok_and(|front| front.to_string() == command) && !is_stopped(command)
+        });
     }
 
     fn press(&mut self, keys: &str) {
@@ -294,6 +304,7 @@ fn the_suspend_key_stops_redsync_and_its_command_and_fg_continues_them() {
     );
     terminal.wait_for("ready");
     let processes = [machine.wait_for_file("pid"), machine.wait_for_file("parent")];
+    terminal.wait_for_foreground(&processes[0]);
     for shown in ["stopped", "stopped again"] {
         terminal.press("\u{1a}");
         terminal.wait_for(shown);
@@ -310,12 +321,13 @@ fn the_suspend_key_stops_redsync_and_its_command_and_fg_continues_them() {
 #[test]
 fn the_suspend_key_also_stops_an_enclosing_script() {
     let machine = Machine::new();
-    let inner = "$redsync run backup -- sh -c \"echo ready; read name; echo hello \\$name\"; echo went on";
+    let inner =
+        "$redsync run backup -- sh -c \"echo \\$\\$ > pid; read name; echo hello \\$name\"; echo went on";
     let mut terminal = Terminal::start(
         &machine,
         &format!("set -m; sh -c '{inner}'; echo stopped; read back; fg; echo over"),
     );
-    terminal.wait_for("ready");
+    terminal.wait_for_foreground(&machine.wait_for_file("pid"));
     terminal.press("\u{1a}");
     terminal.wait_for("stopped");
     assert!(!terminal.screen().contains("went on"), "{}", terminal.screen());

@@ -1,7 +1,6 @@
 //! Leases, names, durations and commands as people save, copy and type them.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use crate::support::{Machine, Outcome, finish};
 use redsync_testkit::RedisServer;
@@ -127,8 +126,8 @@ fn blanks_and_quotes_in_a_name_are_no_news_for_cron() {
 fn a_command_that_cannot_start_says_what_is_missing() {
     let machine = Machine::new();
     let script = |name: &str, text: &str| {
-        fs::write(machine.path(name), text).unwrap();
-        fs::set_permissions(machine.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(machine.path("text"), text).unwrap();
+        machine.install(machine.path("text"), name, "755");
     };
     script("windows", "#!/bin/sh\r\necho hi\r\n");
     script("moved", "#! /no/such/python -u\nprint()\n");

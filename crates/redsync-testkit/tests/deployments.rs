@@ -11,7 +11,10 @@ fn sentinels_replace_a_killed_primary_which_comes_back_with_its_data() {
     let sentinels = Sentinels::start();
     let old = sentinels.primary();
     sentinels.server(old).set("key", "value", None);
-    assert_eq!(sentinels.server(old).command(&["WAIT", "2", "1000"]).int(), 2);
+    // `WAIT` covers only its own connection's writes, and each command has a new connection.
+    wait_until("the replicas have the key", DEADLINE, || {
+        (0..3).all(|number| sentinels.server(number).get("key").is_some())
+    });
 
     assert_eq!(sentinels.kill_primary(), old);
     let new = sentinels.await_new_primary(old);
@@ -70,7 +73,8 @@ fn a_cluster_replaces_a_killed_primary() {
     let slot = cluster.slot_of("key");
     let old = cluster.owner(slot);
     cluster.server(old).set("key", "value", None);
-    assert_eq!(cluster.server(old).command(&["WAIT", "1", "1000"]).int(), 1);
+    let replica = cluster.server((old + 3) % 6);
+    wait_until("the replica has the key", DEADLINE, || replica.command(&["DBSIZE"]).int() == 1);
 
     cluster.kill_primary(old);
     let new = cluster.await_failover(old);

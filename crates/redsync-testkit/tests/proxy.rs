@@ -13,6 +13,9 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// No data within this time counts as silence. A healthy proxy needs less than a millisecond.
 const SILENCE: Duration = Duration::from_millis(100);
 
+/// A delay that outlasts [`SILENCE`] on a busy machine, too.
+const LATE: Duration = Duration::from_millis(600);
+
 /// Longer than any test, so that data with this delay can only arrive for another reason.
 const NEVER: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -169,13 +172,14 @@ fn a_proxy_outlives_a_restart_of_its_server() {
 fn a_request_reaches_the_server_after_the_delay() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
-    fixture.proxy.delay(Duration::from_millis(300));
+    // Before the change, because the proxy reads its clock before its sockets.
     let began = Instant::now();
+    fixture.proxy.delay(LATE);
     client.send(&["INCR", "key"]).unwrap();
     assert_silent(&mut client);
     assert_eq!(fixture.server.get("key"), None);
     assert_receives(&mut client, "(integer) 1");
-    assert!(began.elapsed() >= Duration::from_millis(300), "it took {:?}", began.elapsed());
+    assert!(began.elapsed() >= LATE, "it took {:?}", began.elapsed());
 }
 
 #[test]
@@ -281,6 +285,7 @@ fn requests_arrive_while_replies_are_dropped() {
     let mut client = fixture.client();
     fixture.proxy.drop_replies();
     client.send(&["SET", "key", "value"]).unwrap();
+    wait_until("the request arrives", DEADLINE, || fixture.server.get("key").is_some());
     assert_silent(&mut client);
     assert_eq!(fixture.server.get("key").as_deref(), Some("value"));
 }
@@ -316,6 +321,7 @@ fn the_proxy_never_delivers_dropped_data() {
     client.send(&["INCR", "key"]).unwrap();
     fixture.proxy.drop_replies();
     client.send(&["INCRBY", "key", "10"]).unwrap();
+    wait_until("the request arrives", DEADLINE, || fixture.server.get("key").is_some());
     assert_silent(&mut client);
     assert_eq!(fixture.server.get("key").as_deref(), Some("10"));
     fixture.proxy.pass();
@@ -440,14 +446,14 @@ fn a_request_can_cost_the_connection_before_the_server_gets_it() {
 fn a_slow_close_passes_the_servers_end_only_later() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
-    fixture.proxy.slow_close(Duration::from_millis(300));
+    let began = Instant::now();
+    fixture.proxy.slow_close(LATE);
     assert_answers(&mut client);
     fixture.close_from_the_server();
-    let began = Instant::now();
     client.send(&["PING"]).unwrap();
     assert_silent(&mut client);
     assert_ends(&mut client, ErrorKind::UnexpectedEof);
-    assert!(began.elapsed() >= Duration::from_millis(200), "it took {:?}", began.elapsed());
+    assert!(began.elapsed() >= LATE, "it took {:?}", began.elapsed());
     client.send(&["PING"]).expect("only the server's half is closed");
 }
 

@@ -103,6 +103,16 @@ impl Machine {
         path
     }
 
+    /// Copies a program into the test's directory.
+    ///
+    /// Another process writes the copy. A child that another test starts would inherit the open file, and the
+    /// kernel runs no file that is open for writing.
+    #[track_caller]
+    pub(crate) fn install(&self, from: impl AsRef<OsStr>, name: &str, mode: &str) {
+        let status = Command::new("install").args(["-m", mode]).arg(from).arg(self.path(name)).status();
+        assert!(status.unwrap().success());
+    }
+
     /// Runs the command and waits for its end.
     #[track_caller]
     pub(crate) fn redsync<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Outcome {
@@ -134,6 +144,19 @@ impl Machine {
         outcome.stdout.trim().to_owned()
     }
 
+    /// Empties `servers`, and takes a lock on all of them. Repeats that, because `redsync lock` does not wait
+    /// for a slow node.
+    #[track_caller]
+    pub(crate) fn lock_on_all(&self, servers: &[RedisServer], options: &str) -> String {
+        let mut lease = String::new();
+        wait_until("all nodes grant the lock", SOON, || {
+            servers.iter().for_each(RedisServer::flushall);
+            lease = self.lock(options);
+            servers.iter().all(|server| !locks_on(server).is_empty())
+        });
+        lease
+    }
+
     /// Holds the lock with `redsync run` until the result is dropped.
     #[track_caller]
     pub(crate) fn hold(&self, name: &str) -> Running {
@@ -147,7 +170,7 @@ impl Machine {
 pub(crate) fn run_arguments<'a>(options: &'a str, script: &'a str) -> Vec<&'a str> {
     let mut arguments = vec!["run"];
     // By default, a short expiry leaves a node too little time on a busy machine.
-    if ["--expiry 1s", "--expiry 2s"].iter().any(|short| options.contains(short))
+    if ["--expiry 1s", "--expiry 2s", "--expiry 3s"].iter().any(|short| options.contains(short))
         && !options.contains("--timeout")
     {
         arguments.extend(["--timeout-factor", "0.25"]);
