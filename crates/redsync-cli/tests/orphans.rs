@@ -227,9 +227,12 @@ fn the_watcher_does_not_keep_the_callers_pipe_open() {
 #[test]
 fn the_watcher_survives_signals_to_its_name_or_group() {
     let machine = Machine::new();
-    let running = machine.start_sh("--expiry 1h backup", "echo $$ > pid; exec sleep 60");
+    // Only the watcher signals the command's child.
+    let running = machine.start_sh("--expiry 1h backup", "sleep 60 & echo $! > pid; wait");
     let pid = machine.wait_for_file("pid");
     let watcher = watcher_of(&running);
+    let name = format!("/proc/{watcher}/comm");
+    wait_until("the watcher has begun", SOON, || fs::read_to_string(&name).unwrap() == "redsync-watch\n");
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(Pid::from_raw(watcher.parse().unwrap()).unwrap(), signal).unwrap();
     }

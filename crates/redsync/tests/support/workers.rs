@@ -335,7 +335,7 @@ fn begin(redsync: &Redsync, records: &Arc<Mutex<Client>>, command: &str) {
     let number: usize = number.parse().unwrap();
     let (hold, name) = (Duration::from_micros(hold.parse().unwrap()), name.to_owned());
     let expiry = Duration::from_millis(expiry.parse().unwrap());
-    let mutex = redsync.mutex(&name).expiry(expiry).renew(renew == "true");
+    let mutex = redsync.mutex(&name).expiry(expiry).timeout_factor(0.25).renew(renew == "true");
     let mut waiting: Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>> =
         Box::pin(async move { mutex.lock().await });
     let entered = SystemClock.now();
