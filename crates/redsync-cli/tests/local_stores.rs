@@ -360,11 +360,19 @@ fn users_of_one_machine_exclude_each_other_in_any_order() {
 #[test]
 fn users_who_start_together_create_one_store() {
     let machine = Machine::new();
-    let script = "count() { for i in 1 2 3 4 5 6 7 8; do $1 ./redsync run -q --machine n -- sh -c \
+    // The disk has room for one store, and not for a second one's draft.
+    let script = "mount -o remount,size=2m /run/lock || exit 99; \
+                  count() { for i in 1 2 3 4 5 6 7 8; do $1 ./redsync run -q --machine n -- sh -c \
                   'n=$(cat count); echo $((n + 1)) > count' & done; }; \
                   echo 0 > count; chmod 666 count; count nobody; count root; count second; wait; cat count";
     let outcome = privately(&machine, script);
     assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("24\n", ""), "{outcome}");
+}
+
+#[test]
+fn a_user_who_locks_run_lock_keeps_nobody_from_creating_the_store() {
+    let outcome = privately(&Machine::new(), "flock /run/lock ./redsync run -q --machine n -- echo ran");
+    assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("ran\n", ""), "{outcome}");
 }
 
 #[test]
@@ -436,4 +444,22 @@ fn a_full_disk_ends_no_job_and_refuses_a_new_store() {
     // In the second case, only the beginning of the store has room.
     let full = |line: &&str| line.contains("full/locks.db") && line.contains("disk") && line.contains("full");
     assert_eq!(outcome.stderr.lines().filter(full).count(), 2, "{outcome}");
+}
+
+#[test]
+fn a_disk_that_is_full_for_one_write_is_named_and_leaves_a_usable_store() {
+    let machine = Machine::new();
+    for write in 1..=12 {
+        let run = format!("$redsync run -q --node sqlite://$PWD/{write}.db n -- echo ran");
+        let outcome = finish(&mut machine.shell(&format!(
+            "command -v strace > /dev/null || exit 99; \
+             strace -f -o /dev/null -e trace=pwrite64 -e inject=pwrite64:error=ENOSPC:when={write} {run} || {run}"
+        )));
+        assert_ne!(outcome.code, Some(99), "there is no strace; install it with: apt-get install strace");
+        assert_eq!(outcome.stdout, "ran\n", "write {write}: {outcome}");
+        let said = &outcome.stderr;
+        // Later writes are repeated, and then nothing fails.
+        let is_repeated = write > 3 && said.is_empty();
+        assert!(is_repeated || (said.contains("disk") && said.contains("full")), "write {write}: {outcome}");
+    }
 }

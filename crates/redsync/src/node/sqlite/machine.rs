@@ -6,7 +6,7 @@
 //! directory over; then only root may replace the files. The directory is neither sticky nor writable by all,
 //! so `fs.protected_regular` does not apply to it.
 
-use std::fs::{self, Metadata, Permissions};
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -17,6 +17,7 @@ use rustix::fs::{Gid, Mode, OFlags, Uid};
 use super::faults::unusable;
 use super::files::{create_directory, fault, rename_to_new};
 use super::site::{Access, MACHINE, MACHINE_FILE, Site};
+use crate::clock::{Clock, SystemClock};
 use crate::node::NodeFault;
 
 /// Creates the store if there is none. Refuses a directory that any user could have prepared. `fill` creates the three files
@@ -25,25 +26,35 @@ pub(super) fn ensure(fill: impl Fn(Site) -> Result<(), NodeFault>) -> Result<(),
     let directory = Path::new(MACHINE);
     let base = directory.parent().unwrap_or(directory);
     check_base(base)?;
-    let mut full = 0;
     for _ in 0..TRIES {
         match fs::symlink_metadata(directory) {
             Ok(found) => return admit(directory, &found),
-            Err(error) if error.kind() == ErrorKind::NotFound => match create(base, directory, &fill) {
-                // If many processes create the store at once, their drafts may fill a small disk. All but one
-                // remove theirs again.
-                Err(fault) if matches!(fault.code(), Some("FULL" | "IOERR")) && full < FULL_TRIES => {
-                    full += 1;
-                    std::thread::sleep(Duration::from_millis(rand::random_range(5..50)));
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let _turn = wait_for_turn(base, directory);
+                if !directory.exists() {
+                    create(base, directory, &fill)?;
                 }
-                created => created?,
-            },
+            }
             Err(error) => {
                 return Err(refused(directory, &format!("cannot be used: {error}")).with_source(error));
             }
         }
     }
     Err(refused(directory, "is removed each time that it is created"))
+}
+
+/// Lets one process at a time make a draft: `/run/lock` often has 5 MB, which four drafts fill. Any user can keep this turn,
+/// so it is not awaited for long, and nothing else depends on it.
+fn wait_for_turn(base: &Path, directory: &Path) -> Option<File> {
+    let turn = File::open(base).ok()?;
+    let end = SystemClock.now() + TURN_PATIENCE;
+    while matches!(turn.try_lock(), Err(TryLockError::WouldBlock)) {
+        if directory.exists() || SystemClock.now() >= end {
+            return None;
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Some(turn)
 }
 
 fn check_base(base: &Path) -> Result<(), NodeFault> {
@@ -159,5 +170,4 @@ const ALL_MAY_WRITE: Access = Access::Shared(0o666);
 /// A try fails only if another process creates or removes the directory meanwhile.
 const TRIES: u32 = 100;
 
-/// How often a full disk is tried again. The worker thread waits for half a second in all.
-const FULL_TRIES: u32 = 20;
+const TURN_PATIENCE: Duration = Duration::from_secs(1);
