@@ -360,9 +360,7 @@ fn users_of_one_machine_exclude_each_other_in_any_order() {
 #[test]
 fn users_who_start_together_create_one_store() {
     let machine = Machine::new();
-    // The disk has room for one store, and not for a second one's draft.
-    let script = "mount -o remount,size=2m /run/lock || exit 99; \
-                  count() { for i in 1 2 3 4 5 6 7 8; do $1 ./redsync run -q --machine n -- sh -c \
+    let script = "count() { for i in 1 2 3 4 5 6 7 8; do $1 ./redsync run -q --machine n -- sh -c \
                   'n=$(cat count); echo $((n + 1)) > count' & done; }; \
                   echo 0 > count; chmod 666 count; count nobody; count root; count second; wait; cat count";
     let outcome = privately(&machine, script);

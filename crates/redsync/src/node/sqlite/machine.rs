@@ -17,7 +17,7 @@ use rustix::fs::{Gid, Mode, OFlags, Uid};
 use super::faults::unusable;
 use super::files::{create_directory, fault, rename_to_new};
 use super::site::{Access, MACHINE, MACHINE_FILE, Site};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, Instant, SystemClock};
 use crate::node::NodeFault;
 
 /// Creates the store if there is none. Refuses a directory that any user could have prepared. `fill` creates the three files
@@ -26,13 +26,23 @@ pub(super) fn ensure(fill: impl Fn(Site) -> Result<(), NodeFault>) -> Result<(),
     let directory = Path::new(MACHINE);
     let base = directory.parent().unwrap_or(directory);
     check_base(base)?;
+    let (mut full, patience) = (0, SystemClock.now() + TURN_PATIENCE);
     for _ in 0..TRIES {
         match fs::symlink_metadata(directory) {
             Ok(found) => return admit(directory, &found),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let _turn = wait_for_turn(base, directory);
-                if !directory.exists() {
-                    create(base, directory, &fill)?;
+                let turn = wait_for_turn(base, directory, patience);
+                if directory.exists() {
+                    continue;
+                }
+                match create(base, directory, &fill) {
+                    // Drafts that were made out of turn may fill the disk. All but one are removed again.
+                    Err(fault) if matches!(fault.code(), Some("FULL" | "IOERR")) && full < FULL_TRIES => {
+                        full += 1;
+                        drop(turn);
+                        std::thread::sleep(Duration::from_millis(rand::random_range(5..50)));
+                    }
+                    created => created?,
                 }
             }
             Err(error) => {
@@ -44,10 +54,9 @@ pub(super) fn ensure(fill: impl Fn(Site) -> Result<(), NodeFault>) -> Result<(),
 }
 
 /// Lets one process at a time make a draft: `/run/lock` often has 5 MB, which four drafts fill. Any user can keep this turn,
-/// so it is not awaited for long, and nothing else depends on it.
-fn wait_for_turn(base: &Path, directory: &Path) -> Option<File> {
+/// so it is awaited only until `end`.
+fn wait_for_turn(base: &Path, directory: &Path, end: Instant) -> Option<File> {
     let turn = File::open(base).ok()?;
-    let end = SystemClock.now() + TURN_PATIENCE;
     while matches!(turn.try_lock(), Err(TryLockError::WouldBlock)) {
         if directory.exists() || SystemClock.now() >= end {
             return None;
@@ -169,5 +178,8 @@ const ALL_MAY_WRITE: Access = Access::Shared(0o666);
 
 /// A try fails only if another process creates or removes the directory meanwhile.
 const TRIES: u32 = 100;
+
+/// How often a full disk is tried again. The worker thread waits for half a second in all.
+const FULL_TRIES: u32 = 20;
 
 const TURN_PATIENCE: Duration = Duration::from_secs(1);
