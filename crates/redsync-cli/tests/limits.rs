@@ -38,6 +38,14 @@ fn run_kills_a_command_at_its_maximum_hold_before_another_client_holds() {
 }
 
 #[test]
+fn what_a_command_starts_to_clean_up_gets_no_sigterm() {
+    // `timeout` leaves the command's group. The many processes make the search for such ones slower than the trap.
+    let script = "trap 'timeout 60 sleep 0.2 && echo cleaned; exit' TERM; for i in $(seq 200); do sleep 60 & done; wait";
+    let outcome = Machine::new().run_sh("-q --expiry 12s --max-hold 12s backup", script);
+    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(74), "cleaned\n"), "{outcome}");
+}
+
+#[test]
 fn on_lost_warn_lets_a_command_outlive_its_maximum_hold() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);

@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use redsync::clock::{Clock, SystemClock};
+use rustix::param::clock_ticks_per_second;
 use rustix::process::{Pid, getpid};
 
 /// A snapshot of a process.
@@ -77,6 +79,11 @@ impl Process {
 
     pub(crate) fn identity(&self) -> Identity {
         (self.pid, self.started)
+    }
+
+    /// The value of [`started`](Self::started) for a process that starts now.
+    pub(crate) fn ticks_now() -> u64 {
+        SystemClock.now().as_nanos() / (1_000_000_000 / clock_ticks_per_second())
     }
 
     /// True if /proc shows any process.

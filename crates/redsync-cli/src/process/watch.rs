@@ -20,6 +20,7 @@ use std::time::Duration;
 use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use crate::exit::Exit;
@@ -179,9 +180,13 @@ impl WatcherProcess {
             end_just_started(&mut remains, Instant::from_nanos(deadline));
             return Exit::Success;
         };
-        if let Some((command, deadline)) =
-            left_behind(group, deadline, &mut pipe, |command| remains.look(command))
-        {
+        // After redsync's death, no look may delay the deadline.
+        let look = |command| {
+            if !is_hung_up() {
+                remains.look(command);
+            }
+        };
+        if let Some((command, deadline)) = left_behind(group, deadline, &mut pipe, look) {
             end(command, &mut remains, deadline);
         }
         Exit::Success
@@ -220,9 +225,9 @@ fn left_behind(
     let group = i32::try_from(group).ok()?;
     // For kill(2), group 1 means all processes.
     let leader = Pid::from_raw(group).filter(|leader| !leader.is_init())?;
-    while let Ok(unread) = pipe.fill_buf().map(<[u8]>::len)
-        && let Some(word) = read_word(pipe)
-    {
+    loop {
+        let unread = pipe.fill_buf().map_or(0, <[u8]>::len);
+        let Some(word) = read_word(pipe) else { break };
         if word == DISMISSED {
             return None;
         }
@@ -233,6 +238,12 @@ fn left_behind(
         }
     }
     Some((Group { leader }, Instant::from_nanos(deadline)))
+}
+
+/// True if redsync has closed the pipe, even if words are still unread.
+fn is_hung_up() -> bool {
+    // poll(2) reports a hang-up without being asked.
+    poll(&mut [PollFd::new(&io::stdin(), PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
 }
 
 fn read_word(pipe: &mut impl Read) -> Option<u64> {
