@@ -232,14 +232,14 @@ async fn servers_that_lost_their_data_do_not_say_that_a_job_is_due() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_run() {
-    // A period that begins in 3 s to 4 s.
+    // Of many periods, the one that begins first after 3 s. That is nearly always within 4 s.
     let now = SystemClock.wall_micros();
     let starts_in = |seconds: u64| {
         let length = seconds * 1_000_000;
         Duration::from_micros(length - (now + length / 11) % length)
     };
-    let is_soon = |seconds: &u64| (3_000..4_000).contains(&starts_in(*seconds).as_millis());
-    let seconds = (600..).find(is_soon).unwrap();
+    let is_late_enough = |seconds: &u64| starts_in(*seconds) >= Duration::from_secs(3);
+    let seconds = (600..200_000).filter(is_late_enough).min_by_key(|seconds| starts_in(*seconds)).unwrap();
     let servers = servers(3);
     let urls = servers.iter().map(RedisServer::url);
     let redsync = Redsync::builder().restart_guard(true).urls(urls).connect().await.unwrap();
