@@ -47,7 +47,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
 
 pub(crate) const ONCE: Example = Example {
     purpose: "From cron on all machines: one report each quarter of an hour, no mail.",
-    script: "redsync once -q --node redis://10.0.0.1 --every 15m report make report",
+    script: "redsync once -q --node redis://10.0.0.1 --every 15m --unknown run report make",
 };
 
 pub(crate) const RUN: Example = Example {

@@ -387,8 +387,13 @@ impl fmt::Display for NodeError {
             Self::Withheld { node, wait: Some(wait) } => {
                 write!(
                     f,
-                    "{node} restarted or took over, and may have forgotten the holder; it votes again in {wait:.1?}"
-                )
+                    "{node} restarted or took over, and may have forgotten the holder; it votes again in "
+                )?;
+                match wait.as_secs().div_ceil(60) {
+                    ..=2 => write!(f, "{wait:.1?}"),
+                    minutes @ ..60 => write!(f, "{minutes} min"),
+                    minutes => write!(f, "{} h {} min", minutes / 60, minutes % 60),
+                }
             }
             Self::Withheld { node, wait: None } => write!(
                 f,
@@ -508,5 +513,14 @@ mod tests {
         assert!(error.source().is_none());
         let cause = error.nodes()[0].source().and_then(|cause| cause.downcast_ref::<io::Error>());
         assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::ConnectionRefused));
+    }
+
+    #[test]
+    fn a_long_wait_for_a_vote_is_given_in_hours_and_minutes() {
+        for (seconds, said) in [(8, "8.0s"), (120, "120.0s"), (121, "3 min"), (57_395, "15 h 57 min")] {
+            let wait = Some(Duration::from_secs(seconds));
+            let message = NodeError::Withheld { node: "redis://a".into(), wait }.to_string();
+            assert!(message.ends_with(&format!("it votes again in {said}")), "{message}");
+        }
     }
 }
