@@ -11,6 +11,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use redsync::inspect::{Inspection, LockState};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
+use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +28,6 @@ use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
 use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
 use crate::store::origin::Origin;
-use crate::text::duration::in_words;
 use crate::text::names;
 
 /// How long the client keeps the lock.

@@ -13,7 +13,7 @@ fn durations() {
         match duration::parse(&text) {
             Ok(duration) => {
                 assert!(!duration.is_zero());
-                assert!(!duration::in_words(duration).is_empty());
+                assert!(!redsync_proto::words::in_words(duration).is_empty());
                 assert_eq!(duration::parse(&spelled(duration)), Ok(duration), "{}", spelled(duration));
             }
             Err(reason) => assert!(!reason.is_empty()),

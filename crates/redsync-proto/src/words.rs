@@ -1,9 +1,11 @@
-//! Makes text of other programs fit for a message: a server's replies, foreign tokens.
+//! Words for messages: durations, and text of other programs, such as a server's replies and foreign tokens.
 //!
 //! The only place that escapes and shortens such text. The library's `NodeFault` passes every message through
 //! [`clean`], and so does everything else that shows a server's words.
 
+use alloc::format;
 use alloc::string::String;
+use core::time::Duration;
 
 /// `text` on one line and of `most` characters at most, for a terminal, a log or a message.
 ///
@@ -40,6 +42,21 @@ const fn is_shown(letter: char) -> bool {
         | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
+/// Formats a duration for messages: `0.4 s`, `6.2 s`, `45 s`, `2 min 5 s`, `3 h 10 min`, `12 days`.
+pub fn in_words(duration: Duration) -> String {
+    let tenths = duration.as_millis().div_ceil(100);
+    let seconds = duration.as_secs();
+    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    match seconds {
+        0..10 if !tenths.is_multiple_of(10) => format!("{}.{} s", tenths / 10, tenths % 10),
+        0..10 => format!("{} s", tenths / 10),
+        10..60 => format!("{seconds} s"),
+        60..3600 => format!("{minutes} min {} s", seconds % 60),
+        3600..172_800 => format!("{hours} h {} min", minutes % 60),
+        _ => format!("{} days", hours / 24),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,5 +81,17 @@ mod tests {
         assert_eq!(clean("abcdefg", 6), "abcdef…");
         assert_eq!(clean("abc\u{1b}d", 6), "abc…");
         assert_eq!(clean(&"x".repeat(3_000_000), 10), "xxxxxxxxxx…");
+    }
+
+    #[test]
+    fn messages_round_a_duration_to_a_useful_precision() {
+        let words = |millis| in_words(Duration::from_millis(millis));
+        assert_eq!(words(40), "0.1 s");
+        assert_eq!(words(6_200), "6.2 s");
+        assert_eq!(words(6_000), "6 s");
+        assert_eq!(words(45_900), "45 s");
+        assert_eq!(words(125_000), "2 min 5 s");
+        assert_eq!(words(11_400_000), "3 h 10 min");
+        assert_eq!(words(12 * 86_400_000), "12 days");
     }
 }

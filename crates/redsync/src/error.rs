@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Applied, Holder, InvalidUrl, NodeFault, Remedy};
-use crate::protocol::{InvalidOption, LockName, Quorum};
+use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
 /// Why a lock could not be acquired, extended, released or looked at.
 ///
@@ -384,17 +384,11 @@ impl fmt::Display for NodeError {
         match self {
             Self::Taken { node, holder } => write!(f, "{node} is held by {holder}"),
             Self::NotHeld { node } => write!(f, "{node} has no such lease"),
-            Self::Withheld { node, wait: Some(wait) } => {
-                write!(
-                    f,
-                    "{node} restarted or took over, and may have forgotten the holder; it votes again in "
-                )?;
-                match wait.as_secs().div_ceil(60) {
-                    ..=2 => write!(f, "{wait:.1?}"),
-                    minutes @ ..60 => write!(f, "{minutes} min"),
-                    minutes => write!(f, "{} h {} min", minutes / 60, minutes % 60),
-                }
-            }
+            Self::Withheld { node, wait: Some(wait) } => write!(
+                f,
+                "{node} restarted or took over, and may have forgotten the holder; it votes again in {}",
+                words::in_words(*wait)
+            ),
             Self::Withheld { node, wait: None } => write!(
                 f,
                 "{node} does not report its uptime, so it does not vote (permit INFO, or turn the restart guard off)"
@@ -517,7 +511,7 @@ mod tests {
 
     #[test]
     fn a_long_wait_for_a_vote_is_given_in_hours_and_minutes() {
-        for (seconds, said) in [(8, "8.0s"), (120, "120.0s"), (121, "3 min"), (57_395, "15 h 57 min")] {
+        for (seconds, said) in [(8, "8 s"), (57_395, "15 h 56 min")] {
             let wait = Some(Duration::from_secs(seconds));
             let message = NodeError::Withheld { node: "redis://a".into(), wait }.to_string();
             assert!(message.ends_with(&format!("it votes again in {said}")), "{message}");

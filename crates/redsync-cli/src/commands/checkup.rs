@@ -10,12 +10,12 @@ use std::time::Duration;
 use redsync::node::{Expiry, Node, SqliteNode};
 use redsync::redis::{Examination, Finding, RedisNode, Severity};
 use redsync::{Builder, Error, NodeError, Redsync, Remedy};
+use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
 use crate::report::{Failure, Report, millis, remedy_name};
 use crate::store::local_store::{LocalStore, ON_A_LOCAL_DISK, network_file_system, on_a_network};
 use crate::store::nodes::{self, Nodes};
-use crate::text::duration::in_words;
 
 /// A node to check.
 pub(crate) enum Target {

@@ -9,6 +9,7 @@ use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
 use redsync::{Error, LockOptions, Remedy};
 use redsync_proto::Quorum;
+use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -17,7 +18,6 @@ use crate::commands::checkup::{Checkup, Target, finding_in_json, finding_in_text
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::store::nodes::{self, Nodes, Source};
-use crate::text::duration::in_words;
 
 pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
     let named = nodes::nodes(given)?;

@@ -4,6 +4,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use redsync::{Guard, Guards};
+use redsync_proto::words::in_words;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
@@ -18,7 +19,6 @@ use crate::process::signals::Signals;
 use crate::process::terminal::restore_signal_mask;
 use crate::report::{Failure, Report};
 use crate::store::nodes::Fleet;
-use crate::text::duration::in_words;
 
 /// Campaigns and runs the command, again and again. See `docs/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(

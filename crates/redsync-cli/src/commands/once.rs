@@ -2,6 +2,7 @@
 
 use redsync::inspect::LastRun;
 use redsync::{Error, Guards, NodeError, Once};
+use redsync_proto::words::in_words;
 use serde_json::json;
 
 use crate::acquire::{Keeping, acquire};
@@ -15,7 +16,6 @@ use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::held;
 use crate::show::moment::{ago, now_in_millis};
 use crate::store::nodes::Fleet;
-use crate::text::duration::in_words;
 
 pub(crate) async fn once(
     fleet: &Fleet,

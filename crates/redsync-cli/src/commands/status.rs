@@ -2,6 +2,7 @@
 
 use redsync::LockOptions;
 use redsync::inspect::{Inspection, LockState, NodeReport};
+use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
 use crate::cli::StatusArgs;
@@ -14,7 +15,6 @@ use crate::show::slots::Slots;
 use crate::show::withheld::{Vote, Withheld};
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Fleet;
-use crate::text::duration::in_words;
 use crate::text::names;
 
 pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {

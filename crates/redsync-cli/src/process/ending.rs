@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Guards, Lost};
+use redsync_proto::words::in_words;
 use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
@@ -20,7 +21,6 @@ use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
 use crate::process::signals::Signals;
 use crate::process::tree::Tree;
 use crate::report::Failure;
-use crate::text::duration::in_words;
 
 /// Ends the command and all processes that it started, if possible before the lock expires.
 ///

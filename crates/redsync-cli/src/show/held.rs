@@ -2,11 +2,11 @@
 
 use redsync::Token;
 use redsync::inspect::{Holder, TimeLeft};
+use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
 use crate::report::millis;
 use crate::show::moment::{ago, now_in_millis, utc};
-use crate::text::duration::in_words;
 
 /// `held by web-1:20, renewing (free in 5.3 s unless renewed), requested 3 min 2 s ago
 /// (2026-07-29T08:02:43Z)`.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
-
-use crate::text::duration::in_words;
+use redsync_proto::words::in_words;
 
 /// Milliseconds since 1970 by this machine's wall clock. For messages only.
 pub(crate) fn now_in_millis() -> u64 {

@@ -8,8 +8,7 @@ use std::time::Duration;
 use redsync::inspect::{Inspection, NodeReport};
 use redsync::node::Uptime;
 use redsync_proto::Quorum;
-
-use crate::text::duration::in_words;
+use redsync_proto::words::in_words;
 
 /// The answers of the nodes, as the restart guard sees them.
 pub(crate) struct Withheld<'a> {

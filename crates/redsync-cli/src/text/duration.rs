@@ -1,4 +1,4 @@
-//! Durations as text.
+//! Durations as people type them.
 
 use std::time::Duration;
 
@@ -89,21 +89,6 @@ fn times(number: &str, nanos: u64) -> Option<Duration> {
     u64::try_from(all).ok().map(Duration::from_nanos)
 }
 
-/// Formats a duration for messages: `0.4 s`, `6.2 s`, `45 s`, `2 min 5 s`, `3 h 10 min`, `12 days`.
-pub(crate) fn in_words(duration: Duration) -> String {
-    let tenths = duration.as_millis().div_ceil(100);
-    let seconds = duration.as_secs();
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
-    match seconds {
-        0..10 if !tenths.is_multiple_of(10) => format!("{}.{} s", tenths / 10, tenths % 10),
-        0..10 => format!("{} s", tenths / 10),
-        10..60 => format!("{seconds} s"),
-        60..3600 => format!("{minutes} min {} s", seconds % 60),
-        3600..172_800 => format!("{hours} h {} min", minutes % 60),
-        _ => format!("{} days", hours / 24),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -141,17 +126,5 @@ mod tests {
         for text in ["", "s", "-1s", "1.2.3s", ".s", "1,5s", "99999999999999999999h", "9999999999h", "8M"] {
             assert!(refused(text).contains("write 500ms"), "{text:?}: {}", refused(text));
         }
-    }
-
-    #[test]
-    fn messages_round_a_duration_to_a_useful_precision() {
-        let words = |millis| in_words(Duration::from_millis(millis));
-        assert_eq!(words(40), "0.1 s");
-        assert_eq!(words(6_200), "6.2 s");
-        assert_eq!(words(6_000), "6 s");
-        assert_eq!(words(45_900), "45 s");
-        assert_eq!(words(125_000), "2 min 5 s");
-        assert_eq!(words(11_400_000), "3 h 10 min");
-        assert_eq!(words(12 * 86_400_000), "12 days");
     }
 }
