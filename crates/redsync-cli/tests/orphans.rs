@@ -114,6 +114,29 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     }
 }
 
+/// strace makes the first search of /proc outlast the lock: that of redsync at `--max-hold`, or that of the watcher.
+#[test]
+fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
+    let server = RedisServer::start();
+    let cases = [("--expiry 2s --max-hold 2s", ":"), ("--expiry 6s", "sleep 0.2; kill -9 $PPID")];
+    for (name, (options, beginning)) in cases.iter().enumerate() {
+        let machine = Machine::with_nodes([&server]);
+        let work = format!("trap '' TERM; {beginning}; while :; do echo step >> steps; sleep 0.02; done");
+        let first = Running::start(machine.shell(&format!(
+            "command -v strace > /dev/null || echo 'there is no strace; apt-get install strace' > steps; \
+             exec strace -f -o /dev/null -e trace=getdents64 -e inject=getdents64:delay_enter=7s:when=1 \
+             $redsync run {options} {name} -- sh -c \"$WORK\""
+        )).env("WORK", work));
+        let steps = machine.wait_for_file("steps");
+        assert!(steps.starts_with("step"), "{steps}");
+
+        let next = machine.run_sh(&name.to_string(), "cp steps before; sleep 0.3; cmp before steps");
+
+        assert_eq!(next.code, Some(0), "{options}: {next}");
+        first.outcome();
+    }
+}
+
 #[test]
 fn the_watcher_ends_stopped_processes() {
     let machine = Machine::new();
