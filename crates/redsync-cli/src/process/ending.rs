@@ -48,13 +48,12 @@ pub(crate) async fn end(
         tree.group.send(Signal::CONT);
     }
     let _for_the_group = Freezer::at(freeze_at(), tree.group, &[]);
-    let all: Vec<Process> = Process::all().collect();
-    let outside = tree.outside_among(&all);
-    let clean_up = Process::started_by_group(&all, tree.group.leader, signalled);
-    let working: Vec<_> = outside.iter().copied().filter(|process| !clean_up.contains(process)).collect();
-    send_to(&working, Signal::TERM);
+    let outside = tree.outside();
+    // What the command has started since its SIGTERM is its clean-up.
+    let earlier: Vec<_> = outside.iter().copied().filter(|(_, started)| *started < signalled).collect();
+    send_to(&earlier, Signal::TERM);
     if is_in_time() {
-        send_to(&working, Signal::CONT);
+        send_to(&earlier, Signal::CONT);
     }
     let _for_all = Freezer::at(freeze_at(), tree.group, &outside);
     let mut grace = pin!(grace(guards, margins, deadline));

@@ -72,13 +72,6 @@ impl Process {
         found
     }
 
-    /// What members of `group` have started `since` this tick, with all descendants. After a SIGTERM, that is their clean-up.
-    pub(crate) fn started_by_group(all: &[Self], group: Pid, since: u64) -> HashSet<Identity> {
-        let is_member = |pid| all.iter().any(|process| process.pid == pid && process.group == Some(group));
-        let is_root = |process: &Self| process.started >= since && process.parent.is_some_and(is_member);
-        Self::below(all, is_root).iter().map(Self::identity).collect()
-    }
-
     /// The process with this identity, if it still runs. Another one may have its pid by now.
     pub(crate) fn still(&(pid, started): &Identity) -> Option<Self> {
         Self::of(pid).filter(|process| process.started == started && !process.is_zombie())
@@ -137,29 +130,6 @@ fn shows_this_process() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn new_children_of_other_groups_and_orphans_are_not_started_by_the_group() {
-        let pid = |number| Pid::from_raw(number).unwrap();
-        let process = |number, parent, group, started| Process {
-            pid: pid(number),
-            state: 'S',
-            parent: Some(pid(parent)),
-            group: Some(pid(group)),
-            started,
-            threads: 1,
-        };
-        let command = process(10, 9, 10, 1);
-        let (timeout, its_child) = (process(20, 10, 20, 5), process(21, 20, 20, 6));
-        let (earlier_shell, its_step) = (process(30, 10, 30, 2), process(31, 30, 30, 5));
-        let orphan = process(40, 9, 40, 5);
-
-        let all = [command, timeout, its_child, earlier_shell, its_step, orphan];
-        assert_eq!(
-            Process::started_by_group(&all, pid(10), 5),
-            [timeout.identity(), its_child.identity()].into()
-        );
-    }
 
     #[test]
     fn the_parser_accepts_any_program_name() {

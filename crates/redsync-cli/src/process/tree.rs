@@ -65,15 +65,12 @@ impl Tree {
 
     /// The running processes outside the group.
     pub(crate) fn outside(&self) -> Vec<Identity> {
-        self.outside_among(&Process::all().collect::<Vec<_>>())
-    }
-
-    pub(crate) fn outside_among(&self, all: &[Process]) -> Vec<Identity> {
+        let all: Vec<Process> = Process::all().collect();
         let is_root = |process: &Process| {
             process.group == Some(self.group.leader)
                 || (is_own_child(process) && !self.others.0.contains(&process.identity()))
         };
-        let mut found = Process::below(all, is_root);
+        let mut found = Process::below(&all, is_root);
         found.retain(|process| process.group != Some(self.group.leader) && !process.is_zombie());
         found.iter().map(Process::identity).collect()
     }
