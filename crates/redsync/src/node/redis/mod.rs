@@ -41,6 +41,7 @@ use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
+use crate::protocol::words::in_words;
 use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
 
@@ -182,8 +183,10 @@ impl RedisNode {
             Server::Client { .. } => Ok(None),
         };
         let Some(left) = contested.map_err(NodeFault::perhaps_applied)? else { return Ok(()) };
-        let message =
-            format!("it took over from another server, which may still grant this lock for {left:.1?}");
+        let message = format!(
+            "it took over from another server, which may still grant this lock for {}",
+            in_words(left)
+        );
         Err(NodeFault::refused("FAILOVER", message).perhaps_applied())
     }
 

@@ -17,6 +17,7 @@ use crate::node::redis::servers::facts;
 use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{ClientId, FaultKind, Node, NodeFault, Remedy};
 use crate::protocol::words::clean;
+use crate::protocol::words::in_words;
 use crate::protocol::{
     Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Uptime, Withheld,
 };
@@ -289,7 +290,8 @@ fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
 fn restarted(withheld: Withheld) -> Finding {
     match withheld.wait {
         Some(wait) => {
-            let message = format!("it restarted or took over, and its vote counts again in {wait:.1?}");
+            let message =
+                format!("it restarted or took over, and its vote counts again in {}", in_words(wait));
             Finding::new(Severity::Note, "restarted", message)
         }
         None => {
