@@ -114,27 +114,33 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     }
 }
 
-/// strace makes the first search of /proc outlast the lock: that of redsync at `--max-hold`, or that of the watcher.
+/// strace makes each thread's first search of /proc outlast the lock. redsync ends the command itself, or dies before the first renewal, or
+/// dies while the watcher looks after that renewal.
 #[test]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
-    let server = RedisServer::start();
-    let cases = [("--expiry 2s --max-hold 2s", ":"), ("--expiry 6s", "sleep 0.2; kill -9 $PPID")];
-    for (name, (options, beginning)) in cases.iter().enumerate() {
+    let cases = [
+        ("--expiry 3s --max-hold 3s", ":"),
+        ("--expiry 3s", "sleep 0.5; kill -9 $PPID"),
+        ("--expiry 3s", "sleep 1.8; kill -9 $PPID"),
+    ];
+    let check = |(options, beginning): (&str, &str)| {
+        let server = RedisServer::start();
         let machine = Machine::with_nodes([&server]);
-        let work = format!("trap '' TERM; {beginning}; while :; do echo step >> steps; sleep 0.02; done");
-        let first = Running::start(machine.shell(&format!(
-            "command -v strace > /dev/null || echo 'there is no strace; apt-get install strace' > steps; \
-             exec strace -f -o /dev/null -e trace=getdents64 -e inject=getdents64:delay_enter=7s:when=1 \
-             $redsync run {options} {name} -- sh -c \"$WORK\""
-        )).env("WORK", work));
-        let steps = machine.wait_for_file("steps");
-        assert!(steps.starts_with("step"), "{steps}");
+        let mut first = machine.shell(&format!(
+            "exec strace -f -o trace -e trace=getdents64 -e inject=getdents64:delay_enter=6s:when=1 \
+             $redsync run {options} backup -- sh -c \"$WORK\""
+        ));
+        let steps = "for step in $(seq 1000); do echo $step >> steps; sleep 0.02; done";
+        let first = Running::start(first.env("WORK", format!("trap '' TERM; {beginning}; {steps}")));
+        wait_until("the command works; apt-get install strace", SOON, || !machine.read("steps").is_empty());
 
-        let next = machine.run_sh(&name.to_string(), "cp steps before; sleep 0.3; cmp before steps");
+        let next = machine.run_sh("backup", "cp steps before; sleep 0.3; cmp before steps");
 
-        assert_eq!(next.code, Some(0), "{options}: {next}");
-        first.outcome();
-    }
+        assert_eq!(next.code, Some(0), "{options}, {beginning}: {next}");
+        let first = first.outcome();
+        assert!(machine.read("trace").contains("(DELAYED)"), "{first}");
+    };
+    std::thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }
 
 #[test]

@@ -10,17 +10,17 @@
 
 use std::cell::Cell;
 use std::env;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use crate::exit::Exit;
@@ -180,13 +180,8 @@ impl WatcherProcess {
             end_just_started(&mut remains, Instant::from_nanos(deadline));
             return Exit::Success;
         };
-        // After redsync's death, no look may delay the deadline.
-        let look = |command| {
-            if !is_hung_up() {
-                remains.look(command);
-            }
-        };
-        if let Some((command, deadline)) = left_behind(group, deadline, &mut pipe, look) {
+        let Some(command) = group_of(group) else { return Exit::Success };
+        if let Some((deadline, _freezer)) = outlive(command, deadline, &mut pipe, &mut remains) {
             end(command, &mut remains, deadline);
         }
         Exit::Success
@@ -212,38 +207,50 @@ fn end_just_started(remains: &mut Remains, deadline: Instant) {
     }
 }
 
-/// Reads the pipe to its end, after the number of the command's group and the first deadline. Returns the group and the last deadline.
-/// Returns `None` if redsync dismissed the watcher, or has not started a command.
-///
-/// Calls `look` with the command's group after each renewal, so a short command costs no search of /proc.
-fn left_behind(
-    group: u64,
-    mut deadline: u64,
-    pipe: &mut impl BufRead,
-    mut look: impl FnMut(Group),
-) -> Option<(Group, Instant)> {
-    let group = i32::try_from(group).ok()?;
+fn group_of(word: u64) -> Option<Group> {
     // For kill(2), group 1 means all processes.
-    let leader = Pid::from_raw(group).filter(|leader| !leader.is_init())?;
-    loop {
-        let unread = pipe.fill_buf().map_or(0, <[u8]>::len);
-        let Some(word) = read_word(pipe) else { break };
+    let leader = Pid::from_raw(i32::try_from(word).ok()?).filter(|leader| !leader.is_init())?;
+    Some(Group { leader })
+}
+
+/// Waits for redsync's death. Returns the last deadline, and a freezer for it. Returns `None` if redsync dismissed the watcher.
+///
+/// Looks for the command's processes after each renewal, so a short command costs no search of /proc.
+///
+/// SAFETY RULE (protocol §11): another thread looks, so that a search under way does not delay the freezer.
+fn outlive(
+    command: Group,
+    deadline: u64,
+    pipe: &mut impl Read,
+    remains: &mut Remains,
+) -> Option<(Instant, Freezer)> {
+    // Without a buffer: a renewal during a look starts no further one.
+    let (renewed, renewals) = mpsc::sync_channel(0);
+    let known = Mutex::new(Vec::new());
+    let known = || known.lock().unwrap_or_else(PoisonError::into_inner);
+    thread::scope(|scope| {
+        // Without a thread, the search after redsync's death still follows.
+        let _ = thread::Builder::new().spawn_scoped(scope, move || {
+            for () in renewals {
+                remains.look(command);
+                known().clone_from(&remains.known);
+            }
+        });
+        let deadline = last_deadline(deadline, pipe, move || _ = renewed.try_send(()))?;
+        Some((deadline, Freezer::at(deadline, command, &known())))
+    })
+}
+
+/// Reads the pipe to its end, after the first deadline. Calls `renewed` for each further one. `None` if redsync dismissed the watcher.
+fn last_deadline(mut deadline: u64, pipe: &mut impl Read, mut renewed: impl FnMut()) -> Option<Instant> {
+    while let Some(word) = read_word(pipe) {
         if word == DISMISSED {
             return None;
         }
         deadline = word;
-        // If looks are slower than renewals, one look serves all that have come meanwhile.
-        if unread <= size_of::<u64>() {
-            look(Group { leader });
-        }
+        renewed();
     }
-    Some((Group { leader }, Instant::from_nanos(deadline)))
-}
-
-/// True if redsync has closed the pipe, even if words are still unread.
-fn is_hung_up() -> bool {
-    // poll(2) reports a hang-up without being asked.
-    poll(&mut [PollFd::new(&io::stdin(), PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+    Some(Instant::from_nanos(deadline))
 }
 
 fn read_word(pipe: &mut impl Read) -> Option<u64> {
@@ -308,20 +315,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_look_serves_all_renewals_that_have_come() {
-        let (bytes, mut looks) = ([5_u64, 6, 7].map(u64::to_le_bytes).concat(), 0);
-        left_behind(42, 0, &mut bytes.as_slice(), |_| looks += 1);
-        assert_eq!(looks, 1);
-    }
-
-    #[test]
     fn the_last_deadline_counts_unless_the_watcher_was_dismissed() {
         let read = |words: &[u64], rest: &[u8]| {
             let mut bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
             bytes.extend(rest);
             let mut pipe = bytes.as_slice();
-            left_behind(read_word(&mut pipe)?, 0, &mut pipe, |_| {})
-                .map(|(group, deadline)| (group.leader.as_raw_nonzero().get(), deadline))
+            let leader = group_of(read_word(&mut pipe)?)?.leader;
+            Some((leader.as_raw_nonzero().get(), last_deadline(0, &mut pipe, || {})?))
         };
         let at = Instant::from_nanos;
         assert_eq!(read(&[42, 5, 9], &[]), Some((42, at(9))));
