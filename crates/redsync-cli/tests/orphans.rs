@@ -119,11 +119,11 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
 #[test]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
     let cases = [
-        ("--expiry 3s --max-hold 3s", ":"),
-        ("--expiry 3s", "sleep 0.5; kill -9 $PPID"),
-        ("--expiry 3s", "sleep 1.8; kill -9 $PPID"),
+        ("--expiry 3s --max-hold 3s", ":", 1),
+        ("--expiry 3s", "sleep 0.5; kill -9 $PPID", 1),
+        ("--expiry 3s", "until grep -q getdents trace; do sleep 0.02; done; kill -9 $PPID", 2),
     ];
-    let check = |(options, beginning): (&str, &str)| {
+    let check = |(options, beginning, searches): (&str, &str, usize)| {
         let server = RedisServer::start();
         let machine = Machine::with_nodes([&server]);
         let mut first = machine.shell(&format!(
@@ -138,7 +138,7 @@ fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
 
         assert_eq!(next.code, Some(0), "{options}, {beginning}: {next}");
         let first = first.outcome();
-        assert!(machine.read("trace").contains("(DELAYED)"), "{first}");
+        assert!(machine.read("trace").matches("(DELAYED)").count() >= searches, "{first}");
     };
     std::thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }

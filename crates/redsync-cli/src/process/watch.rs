@@ -21,6 +21,7 @@ use std::time::Duration;
 use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use crate::exit::Exit;
@@ -216,33 +217,41 @@ fn group_of(word: u64) -> Option<Group> {
 /// Waits for redsync's death. Returns the last deadline, and a freezer for it. Returns `None` if redsync dismissed the watcher.
 ///
 /// Looks for the command's processes after each renewal, so a short command costs no search of /proc.
-///
-/// SAFETY RULE (protocol §11): another thread looks, so that a search under way does not delay the freezer.
 fn outlive(
     command: Group,
     deadline: u64,
     pipe: &mut impl Read,
     remains: &mut Remains,
 ) -> Option<(Instant, Freezer)> {
-    // Without a buffer: a renewal during a look starts no further one.
-    let (renewed, renewals) = mpsc::sync_channel(0);
     let known = Mutex::new(Vec::new());
     let known = || known.lock().unwrap_or_else(PoisonError::into_inner);
-    thread::scope(|scope| {
-        // Without a thread, the search after redsync's death still follows.
-        let _ = thread::Builder::new().spawn_scoped(scope, move || {
-            for () in renewals {
-                remains.look(command);
-                known().clone_from(&remains.known);
-            }
-        });
-        let deadline = last_deadline(deadline, pipe, move || _ = renewed.try_send(()))?;
+    let look = || {
+        // After redsync's death, SIGTERM would wait for this look.
+        if !is_hung_up() {
+            remains.look(command);
+            known().clone_from(&remains.known);
+        }
+    };
+    with_looks(look, |ask_for_look| {
+        let deadline = last_deadline(deadline, pipe, ask_for_look)?;
         Some((deadline, Freezer::at(deadline, command, &known())))
     })
 }
 
+/// Runs `work`, which may ask for looks. One further look serves all that it asks for during a look.
+///
+/// SAFETY RULE (protocol §11): another thread looks, so that a search under way does not delay the freezer.
+fn with_looks<T>(mut look: impl FnMut() + Send, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+    thread::scope(|scope| {
+        let (ask, asked) = mpsc::sync_channel(1);
+        // Without a thread, the search after redsync's death still follows.
+        let _ = thread::Builder::new().spawn_scoped(scope, move || asked.iter().for_each(|()| look()));
+        work(&|| _ = ask.try_send(()))
+    })
+}
+
 /// Reads the pipe to its end, after the first deadline. Calls `renewed` for each further one. `None` if redsync dismissed the watcher.
-fn last_deadline(mut deadline: u64, pipe: &mut impl Read, mut renewed: impl FnMut()) -> Option<Instant> {
+fn last_deadline(mut deadline: u64, pipe: &mut impl Read, renewed: impl Fn()) -> Option<Instant> {
     while let Some(word) = read_word(pipe) {
         if word == DISMISSED {
             return None;
@@ -251,6 +260,12 @@ fn last_deadline(mut deadline: u64, pipe: &mut impl Read, mut renewed: impl FnMu
         renewed();
     }
     Some(Instant::from_nanos(deadline))
+}
+
+/// True if redsync has closed the pipe, even if words are still unread.
+fn is_hung_up() -> bool {
+    // poll(2) reports a hang-up without being asked.
+    poll(&mut [PollFd::new(&io::stdin(), PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
 }
 
 fn read_word(pipe: &mut impl Read) -> Option<u64> {
@@ -313,6 +328,22 @@ pub(crate) fn this_program() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_look_serves_all_renewals_that_come_during_a_look() {
+        let ((begin, begun), (end, ended)) = (mpsc::channel(), mpsc::channel::<()>());
+        let look = move || {
+            begin.send(()).unwrap();
+            let _ = ended.recv();
+        };
+        with_looks(look, |ask_for_look| {
+            ask_for_look();
+            begun.recv_timeout(Duration::from_secs(20)).unwrap();
+            (0..3).for_each(|_| ask_for_look());
+            drop(end);
+        });
+        assert_eq!(begun.iter().count(), 1);
+    }
 
     #[test]
     fn the_last_deadline_counts_unless_the_watcher_was_dismissed() {
