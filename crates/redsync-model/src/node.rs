@@ -219,7 +219,7 @@ impl ModelNode {
 
     /// True if `token` has a valid place in the queue.
     pub(crate) fn has_place(&self, now: u64, token: Token) -> bool {
-        self.queue.iter().any(|(waiting, waiter)| *waiting == token && instant(now) < waiter.deadline)
+        self.queue.iter().any(|(waiting, waiter)| *waiting == token && waiter.is_alive_at(instant(now)))
     }
 
     /// True if others read, `token` does not, and a live writer waits with a lower ticket.
@@ -228,13 +228,13 @@ impl ModelNode {
         let mut before = listening.filter(|(_, waiter)| waiter.ticket.as_micros() < ticket);
         self.lock.read_until().is_some_and(|end| instant(now) < end)
             && self.end_for(now, token).is_none()
-            && before.any(|(waiting, waiter)| instant(now) < waiter.deadline && !waiting.is_shared())
+            && before.any(|(waiting, waiter)| waiter.is_alive_at(instant(now)) && !waiting.is_shared())
     }
 
     /// True if no token has a lease or a valid place.
     pub(crate) fn is_empty(&self, now: u64) -> bool {
         self.lock.lease.is_none_or(|lease| lease.end <= instant(now))
-            && self.queue.iter().all(|(_, waiter)| waiter.deadline <= instant(now))
+            && self.queue.iter().all(|(_, waiter)| !waiter.is_alive_at(instant(now)))
     }
 
     /// Drops what has expired, so that the checker sees equal states as equal.
@@ -272,7 +272,7 @@ impl ModelNode {
                 step.lock.counter = former_counter;
                 fence = fence.and(step.lock.fence());
             }
-            let was_alive = step.now < waiter.deadline && is_listening(&client);
+            let was_alive = waiter.is_alive_at(step.now) && is_listening(&client);
             Told::Granted { client, token, round, fence, was_alive }
         });
         Step { reply, told: told.collect() }

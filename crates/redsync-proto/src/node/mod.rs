@@ -60,6 +60,15 @@ pub struct QueuedWaiter<C> {
     pub contact: C,
 }
 
+impl<C> QueuedWaiter<C> {
+    /// True if the place has not expired at `now`.
+    ///
+    /// Stores may sweep a place out from its deadline on: SQLite when it opens a file, and Redis by the expiry of the queue's key.
+    pub fn is_alive_at(&self, now: Instant) -> bool {
+        now < self.deadline
+    }
+}
+
 /// A token in the form in which a node keeps it.
 pub trait NodeToken: Clone + Ord {
     /// How an answer names a holder.

@@ -57,7 +57,7 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
             let is_alive = self
                 .places
                 .get(token)
-                .is_some_and(|waiter| now < waiter.deadline && can_be_told(token, waiter));
+                .is_some_and(|waiter| waiter.is_alive_at(now) && can_be_told(token, waiter));
             if only_readers && is_alive && !token.is_shared() {
                 return None;
             }

@@ -149,7 +149,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     /// block the lock for one expiry.
     fn first(&mut self, asking: &[Place<T>]) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
         self.queue.first(|token, waiter| {
-            self.now < waiter.deadline && ((self.listens)(&waiter.contact) || is_among(token, asking))
+            waiter.is_alive_at(self.now) && ((self.listens)(&waiter.contact) || is_among(token, asking))
         })
     }
 

@@ -1,4 +1,6 @@
 //! Waiting for the loss of a guard, and for the warning before it.
+//!
+//! `Leases::standing` in `redsync-proto` decides whether a lock is lost.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
