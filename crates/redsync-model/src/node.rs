@@ -272,7 +272,8 @@ impl ModelNode {
                 step.lock.counter = former_counter;
                 fence = fence.and(step.lock.fence());
             }
-            let was_alive = waiter.is_alive_at(step.now) && is_listening(&client);
+            // Not by `is_alive_at`, because this checks the node that decides by it.
+            let was_alive = step.now < waiter.deadline && is_listening(&client);
             Told::Granted { client, token, round, fence, was_alive }
         });
         Step { reply, told: told.collect() }
