@@ -114,33 +114,37 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     }
 }
 
-/// strace makes each thread's first search of /proc outlast the lock. redsync ends the command itself, or dies before the first renewal, or
-/// dies while the watcher looks after that renewal.
+/// strace makes one search of /proc outlast the lock: the first or the second of each thread.
 #[test]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
+    let until_look = |number| format!("until [ $(grep -c openat trace) -ge {number} ]; do sleep 0.02; done");
     let cases = [
-        ("--expiry 3s --max-hold 3s", ":", 1),
-        ("--expiry 3s", "sleep 0.5; kill -9 $PPID", 1),
-        ("--expiry 3s", "until grep -q getdents trace; do sleep 0.02; done; kill -9 $PPID", 2),
+        // redsync ends the command itself.
+        (1, "--max-hold 6s", "eval \"$STEPS\"".to_owned()),
+        // It dies before the watcher's first look, and during that look.
+        (1, "", "sleep 0.5; kill -9 $PPID; eval \"$STEPS\"".to_owned()),
+        (1, "", format!("{}; kill -9 $PPID; eval \"$STEPS\"", until_look(1))),
+        // The first look has found a worker outside the group.
+        (2, "", format!("setsid sh -c \"$STEPS\" & {}; kill -9 $PPID; wait", until_look(2))),
     ];
-    let check = |(options, beginning, searches): (&str, &str, usize)| {
+    let check = |(slow, options, work): &(u8, &str, String)| {
         let server = RedisServer::start();
         let machine = Machine::with_nodes([&server]);
         let mut first = machine.shell(&format!(
-            "exec strace -f -o trace -e trace=getdents64 -e inject=getdents64:delay_enter=6s:when=1 \
-             $redsync run {options} backup -- sh -c \"$WORK\""
+            "exec strace -f -o trace -P /proc -e trace=openat -e inject=openat:delay_enter=7s:when={slow} \
+             $redsync run --expiry 6s --timeout-factor 0.25 {options} backup -- sh -c \"trap '' TERM; $WORK\""
         ));
-        let steps = "for step in $(seq 1000); do echo $step >> steps; sleep 0.02; done";
-        let first = Running::start(first.env("WORK", format!("trap '' TERM; {beginning}; {steps}")));
+        first.env("STEPS", "for step in $(seq 1000); do echo $step >> steps; sleep 0.02; done");
+        let first = Running::start(first.env("WORK", work));
         wait_until("the command works; apt-get install strace", SOON, || !machine.read("steps").is_empty());
 
         let next = machine.run_sh("backup", "cp steps before; sleep 0.3; cmp before steps");
 
-        assert_eq!(next.code, Some(0), "{options}, {beginning}: {next}");
+        assert_eq!(next.code, Some(0), "{work}: {next}");
         let first = first.outcome();
-        assert!(machine.read("trace").matches("(DELAYED)").count() >= searches, "{first}");
+        assert!(machine.read("trace").contains("(DELAYED)"), "{work}: {first}");
     };
-    std::thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || check(case))));
+    std::thread::scope(|scope| cases.iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }
 
 #[test]

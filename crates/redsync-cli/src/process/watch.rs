@@ -241,12 +241,15 @@ fn outlive(
 /// Runs `work`, which may ask for looks. One further look serves all that it asks for during a look.
 ///
 /// SAFETY RULE (protocol §11): another thread looks, so that a search under way does not delay the freezer.
-fn with_looks<T>(mut look: impl FnMut() + Send, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+fn with_looks<T>(look: impl FnMut() + Send, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+    let look = Mutex::new(look);
+    let look = || look.lock().unwrap_or_else(PoisonError::into_inner)();
     thread::scope(|scope| {
         let (ask, asked) = mpsc::sync_channel(1);
-        // Without a thread, the search after redsync's death still follows.
-        let _ = thread::Builder::new().spawn_scoped(scope, move || asked.iter().for_each(|()| look()));
-        work(&|| _ = ask.try_send(()))
+        match thread::Builder::new().spawn_scoped(scope, move || asked.iter().for_each(|()| look())) {
+            Ok(_) => work(&|| _ = ask.try_send(())),
+            Err(_) => work(&look),
+        }
     })
 }
 
