@@ -12,7 +12,7 @@ def work(fence: int, is_held: Callable[[], bool]) -> None:
     print(fence, flush=True)
     while is_held() and not Path("done").exists():
         time.sleep(0.01)
-    print("finished" if is_held() else "stopped")
+    print("finished" if is_held() else "stopped", flush=True)
 
 
 locked(sys.argv[1], work)
