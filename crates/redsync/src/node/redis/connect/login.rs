@@ -1,5 +1,7 @@
 //! The login to a server.
 
+use std::path::PathBuf;
+
 use crate::node::redis::wire::Command;
 
 /// A user, a password and a database: what a client says first on a connection.
@@ -7,7 +9,11 @@ use crate::node::redis::wire::Command;
 pub(crate) struct Login {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
+    /// A file with the password, which may change while the program runs.
+    pub(crate) password_file: Option<PathBuf>,
     pub(crate) database: u32,
+    /// True if the client must not ask for RESP3.
+    pub(crate) is_resp2: bool,
 }
 
 impl Login {
