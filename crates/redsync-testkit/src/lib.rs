@@ -18,6 +18,9 @@
 //!
 //! A [`Proxy`] simulates a bad network before a server: it delays, drops, resets or refuses connections.
 //!
+//! A [`Front`] gives real servers the [`Quirk`]s of a provider, a proxy or a compatible server. [`Provider`] has the known combinations.
+//! [`Kvrocks`], [`Twemproxy`] and [`valkey`] start the real programs.
+//!
 //! The kit is synchronous and uses no Redis crate, so that it cannot share a bug with the code under test. It panics with a
 //! message instead of returning errors. Linux only.
 //!
@@ -28,10 +31,13 @@
 //! | `server` | starts, pauses, kills and restarts a server |
 //! | `address` | a server's URLs |
 //! | `control` | sends commands to a server |
-//! | `resp` | the RESP2 wire format and [`Reply`] |
+//! | `resp` | the wire format and [`Reply`] |
 //! | `process`, `directory`, `port` | the resources of a server, released on drop |
 //! | `watchdog` | cleans up after a killed test process |
 //! | `proxy` | a bad network before a server: [`Proxy`] |
+//! | `front` | a server that is not a whole Redis: [`Front`] and its [`Quirk`]s |
+//! | `provider` | the quirks of each [`Provider`] |
+//! | `programs` | real programs other than Redis: [`Kvrocks`], [`Twemproxy`], [`valkey`] |
 //! | `failover` | a primary and its replica behind one address: [`Pair`] |
 //! | `cluster` | a Redis Cluster: [`Cluster`] |
 //! | `sentinel` | a primary, its replicas and their sentinels: [`Sentinels`] |
@@ -55,12 +61,15 @@ mod configuration;
 mod control;
 mod directory;
 mod failover;
+mod front;
 mod fuzz;
 mod liar;
 mod place;
 mod port;
 mod postgres;
 mod process;
+mod programs;
+mod provider;
 mod proxy;
 mod resp;
 mod secrets;
@@ -75,9 +84,12 @@ pub use client::Client;
 pub use clock::faketime_library;
 pub use cluster::{Cluster, SlotMove};
 pub use failover::Pair;
+pub use front::{Front, Quirk};
 pub use fuzz::{INPUTS_VARIABLE, SEED_VARIABLE, fuzz};
 pub use liar::{Liar, Lie, Stage};
 pub use postgres::{PostgresServer, PsqlSession};
+pub use programs::{Kvrocks, Twemproxy, valkey};
+pub use provider::{Imitation, Provider};
 pub use proxy::Proxy;
 pub use resp::Reply;
 pub use secrets::{Address, addresses_with_secrets};

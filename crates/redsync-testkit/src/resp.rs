@@ -1,4 +1,4 @@
-//! The part of RESP2 that the control channel needs.
+//! The part of RESP2 that the control channel needs, and whole frames of RESP2 and RESP3 for a front.
 
 use std::fmt;
 use std::io::{self, BufRead, Read};
@@ -116,6 +116,62 @@ impl fmt::Display for Reply {
                 f.write_str("]")
             }
         }
+    }
+}
+
+/// One reply or push of RESP2 or RESP3, as it was sent.
+#[derive(Debug)]
+pub(crate) struct Frame {
+    pub(crate) bytes: Vec<u8>,
+    /// The text of a string, an error or a number.
+    pub(crate) text: Vec<u8>,
+    /// The elements of an array, a map, a set or a push.
+    pub(crate) elements: Vec<Frame>,
+}
+
+impl Frame {
+    /// A frame of one line, such as `-ERR no` or `:0`.
+    pub(crate) fn line(line: &str) -> Self {
+        let text = line.bytes().skip(1).collect();
+        Self { bytes: format!("{line}\r\n").into_bytes(), text, elements: Vec::new() }
+    }
+
+    pub(crate) fn bulk(text: &[u8]) -> Self {
+        let bytes = [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat();
+        Self { bytes, text: text.to_vec(), elements: Vec::new() }
+    }
+
+    pub(crate) fn array(elements: Vec<Self>) -> Self {
+        let mut frame = Self::line(&format!("*{}", elements.len()));
+        frame.bytes.extend(elements.iter().flat_map(|element| &element.bytes));
+        Self { elements, ..frame }
+    }
+
+    pub(crate) fn read(input: &mut impl BufRead) -> io::Result<Self> {
+        let mut frame = Self::line(&read_line(input)?);
+        let length = String::from_utf8_lossy(&frame.text).parse::<usize>();
+        match (frame.bytes[0], length) {
+            (kind @ (b'$' | b'=' | b'!'), Ok(length)) => {
+                frame.text = read_bytes(input, length)?;
+                frame.bytes.extend(frame.text.iter().chain(b"\r\n"));
+                if kind == b'=' {
+                    frame.text.drain(.."txt:".len());
+                }
+            }
+            (kind @ (b'*' | b'~' | b'>' | b'%'), Ok(length)) => {
+                for _ in 0..if kind == b'%' { 2 * length } else { length } {
+                    let element = Self::read(input)?;
+                    frame.bytes.extend(&element.bytes);
+                    frame.elements.push(element);
+                }
+            }
+            _ => {}
+        }
+        Ok(frame)
+    }
+
+    pub(crate) fn is_error(&self) -> bool {
+        matches!(self.bytes[0], b'-' | b'!')
     }
 }
 

@@ -1,0 +1,24 @@
+//! The Lua that a front puts before each script.
+
+use super::quirk::Quirk;
+
+/// Returns the lines that give a script the `quirks`. `None` if none of them concerns scripts.
+pub(super) fn prelude(quirks: &[Quirk]) -> Option<String> {
+    let setting = |quirk: &Quirk| {
+        Some(match quirk {
+            Quirk::InfoWithout(field) => format!("quirks.fields['{field}'] = false\n"),
+            Quirk::InfoShows(field, value) => format!("quirks.fields['{field}'] = '{value}'\n"),
+            Quirk::InfoWithoutSection(heading) => format!("quirks.hidden_sections['{heading}'] = true\n"),
+            Quirk::BarsInScripts(command) => format!("quirks.barred['{command}'] = true\n"),
+            Quirk::DeclaredKeysOnly => "quirks.declared_keys_only = true\n".to_owned(),
+            Quirk::ScoresAsNumbers => "quirks.scores_as_numbers = true\n".to_owned(),
+            Quirk::PublishCountsZero => "quirks.publish_counts_zero = true\n".to_owned(),
+            Quirk::NoGlobalUnpack => {
+                "local table, unpack = setmetatable({unpack = unpack}, {__index = table}), nil\n".to_owned()
+            }
+            _ => return None,
+        })
+    };
+    let settings: String = quirks.iter().filter_map(setting).collect();
+    (!settings.is_empty()).then(|| format!("{}{settings}", include_str!("prelude.lua")))
+}

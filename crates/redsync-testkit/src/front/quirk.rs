@@ -1,0 +1,118 @@
+//! The ways in which a server may differ from a whole Redis, and what each does to commands and replies.
+
+use std::time::UNIX_EPOCH;
+
+use crate::resp::Frame;
+
+/// One difference from a whole Redis. A [`Front`](crate::Front) combines any number of them.
+///
+/// A command's name is in capitals, and may include a subcommand: `"CLUSTER MYID"`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quirk {
+    /// Answers a command with this error, which begins with its code. Scripts can still call the command.
+    Refuses(&'static str, &'static str),
+    /// Closes the connection at this command.
+    ClosesAt(&'static str),
+    /// INFO lacks this field, in scripts too.
+    InfoWithout(&'static str),
+    /// INFO lacks the section with this heading, such as `Replication`, in scripts too.
+    InfoWithoutSection(&'static str),
+    /// INFO shows another value in this field, in scripts too.
+    InfoShows(&'static str, &'static str),
+    /// INFO shows the seconds since 1970 as `uptime_in_seconds`. Scripts see the true uptime.
+    TimeOfDayAsUptime,
+    /// Scripts may not call this command.
+    BarsInScripts(&'static str),
+    /// Scripts may use only the keys that they declare.
+    DeclaredKeysOnly,
+    /// Refuses scripts that declare no key.
+    ScriptsNeedAKey,
+    /// Scripts get the scores of sorted sets as numbers instead of text.
+    ScoresAsNumbers,
+    /// Scripts have `table.unpack` and no `unpack`, as in Lua 5.4. Its integers are not imitated.
+    NoGlobalUnpack,
+    /// Refuses all scripts.
+    LuaOff,
+    /// Sends a channel's messages as plain arrays, also after `HELLO 3`.
+    MessagesAsArrays,
+    /// Refuses other commands on a connection that has subscribed, also after `HELLO 3`.
+    OnlyListensAfterSubscribe,
+    /// Answers `SET … NX GET` with nil, also if the key exists.
+    SetNxGetAnswersNil,
+    /// `PUBLISH` delivers its message but counts no receiver, in scripts too.
+    PublishCountsZero,
+}
+
+/// What a front does instead of passing a command on.
+pub(super) enum Objection {
+    Error(&'static str),
+    Close,
+}
+
+impl Quirk {
+    pub(super) fn objection(self, command: &[Vec<u8>], has_subscribed: bool) -> Option<Objection> {
+        let is_any = |names: &[&str]| names.iter().any(|name| is(command, name));
+        let error = match self {
+            Self::ClosesAt(name) if is(command, name) => return Some(Objection::Close),
+            Self::Refuses(name, error) if is(command, name) => error,
+            Self::ScriptsNeedAKey if is_any(&SCRIPTS) && command.get(2).is_some_and(|keys| keys == b"0") => {
+                "ERR Lua scripts without any input keys are not supported."
+            }
+            Self::LuaOff if is_any(&SCRIPTS) || is(command, "SCRIPT") => {
+                "ERR This instance has Lua scripting support disabled"
+            }
+            Self::OnlyListensAfterSubscribe
+                if has_subscribed && !is_any(&["SUBSCRIBE", "UNSUBSCRIBE", "PING", "QUIT"]) =>
+            {
+                "ERR only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT allowed in this context"
+            }
+            _ => return None,
+        };
+        Some(Objection::Error(error))
+    }
+
+    /// Changes the server's reply to `command`.
+    pub(super) fn change(self, command: &[Vec<u8>], reply: Frame) -> Frame {
+        let has = |option: &[u8]| command.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
+        match self {
+            _ if reply.is_error() => reply,
+            Self::SetNxGetAnswersNil if is(command, "SET") && has(b"NX") && has(b"GET") => Frame::line("$-1"),
+            Self::PublishCountsZero if is(command, "PUBLISH") => Frame::line(":0"),
+            _ if !is(command, "INFO") => reply,
+            Self::InfoWithout(field) => with_field(&reply, field, None),
+            Self::InfoShows(field, value) => with_field(&reply, field, Some(value)),
+            Self::TimeOfDayAsUptime => {
+                let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+                with_field(&reply, "uptime_in_seconds", Some(&seconds.to_string()))
+            }
+            Self::InfoWithoutSection(heading) => {
+                let (info, heading) = (String::from_utf8_lossy(&reply.text), format!("# {heading}\r\n"));
+                let sections = info.split_inclusive("\r\n\r\n");
+                Frame::bulk(
+                    sections.filter(|section| !section.starts_with(&heading)).collect::<String>().as_bytes(),
+                )
+            }
+            _ => reply,
+        }
+    }
+}
+
+/// True if `command` begins with the words of `name`.
+pub(super) fn is(command: &[Vec<u8>], name: &str) -> bool {
+    let mut words = name.split(' ').enumerate();
+    words.all(|(at, word)| command.get(at).is_some_and(|sent| sent.eq_ignore_ascii_case(word.as_bytes())))
+}
+
+/// Replaces the value of a field of INFO, or removes the field.
+fn with_field(info: &Frame, field: &str, value: Option<&str>) -> Frame {
+    let changed = |line: &str| match line.split_once(':') {
+        Some((name, _)) if name == field => value.map(|value| format!("{field}:{value}\r\n")),
+        _ => Some(line.to_owned()),
+    };
+    let info: String =
+        String::from_utf8_lossy(&info.text).split_inclusive('\n').filter_map(changed).collect();
+    Frame::bulk(info.as_bytes())
+}
+
+/// The commands that run a script.
+pub(super) const SCRIPTS: [&str; 2] = ["EVAL", "EVALSHA"];

@@ -1,0 +1,244 @@
+//! Imitations of providers, proxies and compatible servers, after their documentation and their users' reports.
+
+use std::time::Duration;
+
+use crate::builder::{Mode, ServerBuilder};
+use crate::front::{Front, Quirk};
+use crate::server::RedisServer;
+use crate::wait::wait_until;
+
+/// Something that answers like a Redis. Services that differ from Redis in the same ways share a variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Provider {
+    /// A whole Redis, also behind HAProxy or stunnel.
+    Redis,
+    /// ElastiCache with nodes, Memorystore, Aiven, DigitalOcean: no CONFIG, `volatile-lru`, and a replica.
+    ElastiCache,
+    /// ElastiCache in cluster mode, MemoryDB, Memorystore Cluster: two primaries without CONFIG.
+    ElastiCacheCluster,
+    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME, INFO or PUBLISH.
+    ElastiCacheServerless,
+    /// Azure Cache, for a user without the dangerous commands, of which INFO is one.
+    AzureCache,
+    /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an absurd uptime.
+    RedisEnterprise,
+    /// The same as a cluster of two primaries, without `CLUSTER MYID`.
+    RedisEnterpriseCluster,
+    /// No run id, and no section on replication.
+    Upstash,
+    /// TLS with a certificate that the user cannot verify.
+    Heroku,
+    /// No run id, and messages as plain arrays.
+    Kvrocks,
+    /// Two shards behind a proxy without HELLO. INFO comes from a shard, so it looks like one whole Redis.
+    Predixy,
+    /// Two shards behind a proxy that has few commands.
+    Envoy,
+    /// The same with a password. It answers HELLO with NOAUTH.
+    EnvoyWithPassword,
+    /// Two shards behind a proxy that closes the connection at each command that it lacks.
+    Twemproxy,
+    /// No run id. Scripts run in Lua 5.4, declare all keys, and get scores as numbers.
+    Dragonfly,
+    /// miniredis 2.30: a wrong `SET NX GET`, no INFO, and no commands after SUBSCRIBE.
+    Miniredis,
+    /// No INFO, and no commands after SUBSCRIBE.
+    Fakeredis,
+    /// Garnet with its default settings, which turn Lua off. It cannot keep locks.
+    Garnet,
+}
+
+impl Provider {
+    /// All providers.
+    pub const ALL: &[Self] = &[
+        Self::Redis,
+        Self::ElastiCache,
+        Self::ElastiCacheCluster,
+        Self::ElastiCacheServerless,
+        Self::AzureCache,
+        Self::RedisEnterprise,
+        Self::RedisEnterpriseCluster,
+        Self::Upstash,
+        Self::Heroku,
+        Self::Kvrocks,
+        Self::Predixy,
+        Self::Envoy,
+        Self::EnvoyWithPassword,
+        Self::Twemproxy,
+        Self::Dragonfly,
+        Self::Miniredis,
+        Self::Fakeredis,
+        Self::Garnet,
+    ];
+
+    /// Starts the servers and their fronts. Returns when they serve.
+    pub fn start(self) -> Imitation {
+        let (server, quirks) = (RedisServer::builder(), self.quirks());
+        let named = |rules| RedisServer::builder().user(USER, PASSWORD, rules);
+        match self {
+            Self::ElastiCache => {
+                let evicting = server.config("maxmemory", "100mb").config("maxmemory-policy", "volatile-lru");
+                let mut imitation = Imitation::behind_one_front(vec![evicting.start()], &quirks);
+                imitation.servers.push(evicting.replica_of(&imitation.servers[0]).start());
+                imitation
+            }
+            Self::ElastiCacheCluster | Self::RedisEnterpriseCluster => Imitation::cluster(server, &quirks),
+            Self::ElastiCacheServerless => {
+                let member = named("~* &* +@all").mode(Mode::Cluster).start_many(1);
+                form_cluster(&member);
+                Imitation::behind_one_front(member, &quirks).with_user()
+            }
+            Self::AzureCache => {
+                Imitation::behind_one_front(named("~* &* +@all -@dangerous").start_many(1), &quirks)
+                    .with_user()
+            }
+            Self::Heroku => {
+                let server = server.password(PASSWORD).tls().start();
+                let url = format!("rediss://:{PASSWORD}@127.0.0.1:{}?tls=insecure", server.tls_port());
+                Imitation { url, fronts: Vec::new(), servers: vec![server] }
+            }
+            Self::Predixy | Self::Envoy | Self::Twemproxy => {
+                Imitation::behind_one_front(server.start_many(2), &quirks)
+            }
+            Self::EnvoyWithPassword => {
+                Imitation::behind_one_front(server.password(PASSWORD).start_many(2), &quirks)
+            }
+            _ => Imitation::behind_one_front(server.start_many(1), &quirks),
+        }
+    }
+
+    /// The quirks of the provider's front.
+    pub fn quirks(self) -> Vec<Quirk> {
+        use Quirk::*;
+        let no_config = Refuses("CONFIG", "ERR unknown command 'CONFIG', with args beginning with: ");
+        match self {
+            Self::Redis | Self::AzureCache => Vec::new(),
+            Self::ElastiCache | Self::ElastiCacheCluster | Self::Heroku => vec![no_config],
+            Self::ElastiCacheServerless => vec![
+                no_config,
+                InfoWithout("uptime_in_seconds"),
+                ScriptsNeedAKey,
+                BarsInScripts("TIME"),
+                BarsInScripts("INFO"),
+                BarsInScripts("PUBLISH"),
+            ],
+            Self::RedisEnterprise | Self::RedisEnterpriseCluster => vec![
+                BarsInScripts("INFO"),
+                InfoWithout("master_replid"),
+                InfoWithout("master_replid2"),
+                InfoWithout("maxmemory"),
+                TimeOfDayAsUptime,
+                Refuses("CLUSTER MYID", "ERR command is not allowed"),
+            ],
+            Self::Upstash => vec![InfoWithout("run_id"), InfoWithoutSection("Replication")],
+            Self::Kvrocks => vec![InfoWithout("run_id"), MessagesAsArrays],
+            Self::Predixy => vec![Refuses("HELLO", "ERR unknown command 'hello'")],
+            Self::Envoy => BEYOND_PROXIES.map(|name| Refuses(name, "unsupported command")).to_vec(),
+            Self::EnvoyWithPassword => {
+                [vec![Refuses("HELLO", "NOAUTH Authentication required.")], Self::Envoy.quirks()].concat()
+            }
+            Self::Twemproxy => BEYOND_PROXIES.into_iter().chain(["TIME", "PUBLISH"]).map(ClosesAt).collect(),
+            Self::Dragonfly => vec![InfoWithout("run_id"), DeclaredKeysOnly, ScoresAsNumbers, NoGlobalUnpack],
+            Self::Miniredis => vec![
+                Refuses("INFO", "ERR section (server) is not supported"),
+                OnlyListensAfterSubscribe,
+                SetNxGetAnswersNil,
+            ],
+            Self::Fakeredis => vec![Refuses("INFO", "ERR unknown command 'info'"), OnlyListensAfterSubscribe],
+            Self::Garnet => vec![LuaOff],
+        }
+    }
+}
+
+/// The running servers and fronts of a [`Provider`]. Dropping it ends them.
+#[derive(Debug)]
+pub struct Imitation {
+    url: String,
+    fronts: Vec<Front>,
+    servers: Vec<RedisServer>,
+}
+
+impl Imitation {
+    fn behind_one_front(shards: Vec<RedisServer>, quirks: &[Quirk]) -> Self {
+        let front = Front::before_shards(&shards, quirks);
+        Self { url: front.url(), fronts: vec![front], servers: shards }
+    }
+
+    /// Starts two primaries, each of which announces its front as its address.
+    fn cluster(member: ServerBuilder, quirks: &[Quirk]) -> Self {
+        let servers = member.mode(Mode::Cluster).start_many(2);
+        let fronts: Vec<Front> = servers.iter().map(|server| Front::before(server, quirks)).collect();
+        for (server, front) in servers.iter().zip(&fronts) {
+            server.command(&["CONFIG", "SET", "cluster-announce-port", &front.port().to_string()]);
+        }
+        form_cluster(&servers);
+        Self { url: format!("redis+cluster://{}?failover=off", fronts[0].address()), fronts, servers }
+    }
+
+    fn with_user(self) -> Self {
+        Self { url: format!("redis://{USER}:{PASSWORD}@{}", self.fronts[0].address()), ..self }
+    }
+
+    /// The URL to lock with, including the credentials. A cluster's has `?failover=off`, because a new cluster would
+    /// otherwise pause before its first lock.
+    pub fn url(&self) -> String {
+        self.url.clone()
+    }
+
+    /// One front for each member of a cluster, none for TLS, and otherwise one.
+    pub fn fronts(&self) -> &[Front] {
+        &self.fronts
+    }
+
+    /// The real servers. A replica comes after its primary.
+    pub fn servers(&self) -> &[RedisServer] {
+        &self.servers
+    }
+
+    /// Returns the number of waiters for the lock `name`, on the server that has most.
+    pub fn waiting(&self, name: &str) -> usize {
+        // A cluster's other members answer with a redirection.
+        let keepers =
+            self.servers.iter().filter(|server| server.command(&["EXISTS", name]).error().is_none());
+        keepers.map(|server| server.waiting(name)).max().unwrap_or(0)
+    }
+}
+
+/// Gives each of `primaries` an equal part of the slots, and waits until all of them serve.
+fn form_cluster(primaries: &[RedisServer]) {
+    for (number, primary) in primaries.iter().enumerate() {
+        let first_slot = |number| number * 16_384 / primaries.len();
+        let slots: Vec<String> =
+            (first_slot(number)..first_slot(number + 1)).map(|slot| slot.to_string()).collect();
+        let add = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str));
+        primary.command(&add.collect::<Vec<_>>());
+        for other in &primaries[..number] {
+            primary.command(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
+        }
+    }
+    wait_until("the cluster serves all slots", Duration::from_secs(30), || {
+        primaries
+            .iter()
+            .all(|primary| primary.command(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"))
+    });
+}
+
+/// Commands that concern a server or a connection rather than a key.
+const BEYOND_PROXIES: [&str; 13] = [
+    "HELLO",
+    "INFO",
+    "SCRIPT",
+    "SUBSCRIBE",
+    "SSUBSCRIBE",
+    "CONFIG",
+    "CLUSTER",
+    "CLIENT",
+    "COMMAND",
+    "ACL",
+    "ROLE",
+    "WAIT",
+    "SCAN",
+];
+
+const USER: &str = "app";
+const PASSWORD: &str = "open-sesame";
