@@ -104,6 +104,24 @@ rules! {
         "a client asks the sentinels again while it works", "it asks them only when it connects";
     SentinelsCountByTheAnswer, "asked-before-the-request", in "failover-planned",
         "their word must be recent when the answer arrives", "it must be recent when the client sends the request";
+    LeasesOutlastRivals, "rivals-ignored", in "takeover",
+        "a holder believes an extension early if its lease outlasts all rivals", "it believes it with any lease";
+    PredecessorsExtendToo, "predecessor-only-asked", in "takeover",
+        "a former primary that takes writes extends the lease too", "it only shows the lease";
+    PredecessorsWereUncontested, "contested-predecessor", in "takeover-twice",
+        "a holder relies on a former primary that had no rival", "it relies on any";
+    SuccessorsFollowDirectly, "any-successor", in "takeover-twice",
+        "the new primary has its history from that one", "it may have it from another";
+    NoPrimaryGoesUnseen, "unseen-primary", in "takeover-sentinels",
+        "its stamp is less than an expiry after the last sight of that one", "a primary in between may have lasted for longer";
+    DesertionsFollowTheTakeover, "deserted-before", in "takeover-silence",
+        "a former primary's lack of replicas counts after the takeover", "it counts before, too";
+    DesertionsMayEnd, "deserted-for-good", in "takeover-chart",
+        "such a primary is a rival until the sentinels have sent its clients away", "it is none at once";
+    PausesHaveNotBegun, "any-marker-pauses", in "takeover-chart",
+        "a new primary that refuses writes protects a holder until it is stamped", "it does so afterwards, too";
+    PausesNeedTheSentinels, "unnamed-pause", in "takeover-silence",
+        "and only while the sentinels name it", "it does so while they are silent, too";
     AllReplicasAcknowledge, "one-of-two-replicas", in "replicas",
         "a grant that replicas acknowledge counts once all of them have it", "it counts once one of two has it";
     WaitsFollowAWrite, "wait-without-a-write", in "replicas",

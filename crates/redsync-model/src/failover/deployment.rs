@@ -14,9 +14,16 @@ pub(crate) struct Deployment {
     /// For how many ticks a cut-off primary grants leases.
     pub(super) cut_off: u8,
     pub(super) faults: Faults,
-    /// True if a replaced primary goes on granting leases until it becomes a replica, however long that takes. The clients have
-    /// sentinels then, which name the primary.
+    /// For how many ticks the sentinels' word is recent, if there are sentinels.
+    pub(super) word: Option<u8>,
+    /// True if a replaced primary goes on granting leases until it becomes a replica, however long that takes. All clients reach the
+    /// sentinels then. Otherwise the sentinels may be silent.
     pub(super) is_planned: bool,
+    /// True if a primary refuses writes while no replica follows it. A new one starts like that.
+    pub(super) needs_replicas: bool,
+    /// True if the first client remembers the primary that it leaves. These states are many, so the search begins while this
+    /// client holds the lock, and ends when it has lost it. The second client then asks in one step, because only its grant matters.
+    pub(super) remembers: bool,
     /// True if a connection stays open when its server becomes a replica.
     pub(super) connections_survive: bool,
     /// True if a cut-off primary may be elected again before it has become a replica.
@@ -43,6 +50,17 @@ impl Deployment {
         self.broken != Some(rule)
     }
 
+    /// The clients treat all markers alike that are at least so old: this is the longest quarantine, plus the time for which the
+    /// oldest request for a grant was on its way.
+    pub(super) fn oldest(&self) -> u8 {
+        self.ceiling() + self.cut_off + if self.remembers { 0 } else { self.ceiling() - 1 }
+    }
+
+    /// True if `client` is of the present version. All others are released ones.
+    pub(super) const fn is_present(&self, client: usize) -> bool {
+        client == 0
+    }
+
     /// C: the longest expiry that any client may use.
     pub(super) fn ceiling(&self) -> u8 {
         self.expiries.iter().copied().max().unwrap_or(0)
@@ -66,12 +84,26 @@ fn base(name: &'static str, words: &'static str) -> Deployment {
         expiries: vec![1, 2],
         cut_off: 1,
         faults: ONE_FAILOVER,
+        word: None,
         is_planned: false,
+        needs_replicas: false,
+        remembers: false,
         connections_survive: false,
         elects_again: false,
         sights: &["holds", "ignores a grant", "holds on a promoted server"],
         is_quick: true,
         broken: None,
+    }
+}
+
+/// A deployment whose holder remembers the primary that it leaves. A cut-off primary grants for longer than any lease lasts.
+fn remembering(name: &'static str, words: &'static str) -> Deployment {
+    Deployment {
+        expiries: vec![2, 1],
+        cut_off: 2,
+        remembers: true,
+        sights: &["holds", "outlasts a takeover"],
+        ..base(name, words)
     }
 }
 
@@ -130,8 +162,46 @@ pub(crate) fn all() -> Vec<Deployment> {
         },
         Deployment {
             expiries: vec![2, 3],
+            word: Some(1),
             is_planned: true,
             ..base("failover-planned", "two servers, one failover; the former primary does not notice it")
+        },
+        Deployment {
+            faults: Faults { failovers: 3, ..ONE_FAILOVER },
+            elects_again: true,
+            ..remembering("takeover", "two servers, three failovers; a holder asks its former primary")
+        },
+        Deployment {
+            servers: 3,
+            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            is_quick: false,
+            ..remembering("takeover-twice", "the same with three servers and two failovers")
+        },
+        Deployment {
+            servers: 3,
+            cut_off: 1,
+            word: Some(1),
+            is_planned: true,
+            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            is_quick: false,
+            ..remembering("takeover-sentinels", "the same with sentinels, which may promote any replica")
+        },
+        Deployment {
+            word: Some(1),
+            is_planned: true,
+            needs_replicas: true,
+            sights: &["holds", "outlasts a takeover", "holds without a lease"],
+            ..remembering(
+                "takeover-chart",
+                "two servers that refuse writes without replicas, one planned failover",
+            )
+        },
+        Deployment {
+            word: Some(1),
+            needs_replicas: true,
+            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            sights: &["holds", "outlasts a takeover", "holds without a lease"],
+            ..remembering("takeover-silence", "the same with two failovers, and sentinels that may be silent")
         },
         Deployment {
             servers: 1,

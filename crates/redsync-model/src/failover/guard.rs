@@ -48,24 +48,31 @@ impl Deployment {
     }
 
     /// The client receives the answer to its request. It believes that it holds the lock, or does not count the answer.
-    pub(super) fn hear(&self, state: &mut State, client: usize) {
+    pub(super) fn hear(&self, state: &mut State, client: usize, are_sentinels_silent: bool) {
         let me = state.clients[client];
         let (Some(connection), Some(request)) = (me.connection, me.request) else { return };
         state.clients[client].request = None;
-        let Some(named) = self.ask_sentinels(state, connection, request) else {
+        let named = match are_sentinels_silent {
+            true => Some(connection.named),
+            false => self.ask_sentinels(state, connection, request),
+        };
+        let Some(named) = named else {
             state.clients[client].connection = None;
             return;
         };
         let Some(marker) = self.read_again(state, client, connection, request) else { return };
-        state.clients[client].connection = Some(Connection { marker, named, ..connection });
+        let connection = Connection { marker, named, ..connection };
+        state.clients[client].connection = Some(connection);
         let counts = if request.extends {
-            self.extension_counts(marker, me.holds)
+            connection.is_stamped && self.extension_counts(marker, me.holds)
+                || self.is_covered(state, client, connection, request)
         } else {
             self.grant_counts(marker, request)
         };
         if counts {
             state.clients[client].holds = me.holds.max(self.expiries[client] - request.ago);
         }
+        self.remember(state, client, true);
     }
 
     /// (f) Asks the sentinels again if their last word is older than a cut-off primary may grant leases. Returns the age of their word,
@@ -77,7 +84,7 @@ impl Deployment {
         } else {
             named.saturating_sub(request.ago)
         };
-        if considered <= self.cut_off || !self.keeps(Rule::SentinelsAreAskedAgain) {
+        if self.word.is_none_or(|word| considered <= word) || !self.keeps(Rule::SentinelsAreAskedAgain) {
             return Some(named);
         }
         (server == state.primary()).then_some(0)
@@ -103,7 +110,7 @@ impl Deployment {
     }
 
     /// (c) True if the quarantine was over when the client sent its request.
-    fn grant_counts(&self, marker: Marker, request: Request) -> bool {
+    pub(super) fn grant_counts(&self, marker: Marker, request: Request) -> bool {
         let longest = if self.keeps(Rule::OneCeilingForAll) { self.ceiling() } else { marker.longest };
         let cut_off = if self.keeps(Rule::CutOffPrimariesAreAwaited) { self.cut_off } else { 0 };
         let sent = if self.keeps(Rule::QuarantinesCountRequests) { request.ago } else { 0 };

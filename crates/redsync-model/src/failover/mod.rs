@@ -18,6 +18,20 @@
 //! - (f) If there are sentinels, an answer counts only if they have named the server within L. A client asks them again while it works,
 //!   and leaves a server that they no longer name. A primary that is replaced on purpose goes on granting leases until it notices.
 //!
+//! Released clients keep only these rules. The first client of each deployment also keeps those of `predecessor`:
+//!
+//! - (g) A holder believes an extension earlier than (d) says, if its present lease outlasts the time in which a *rival*, any other
+//!   server, may grant the lock.
+//! - (h) The primary that the holder has left is no rival if it extends the lease too, or has become a replica. If it has lost its
+//!   replicas after the takeover, it is a rival only until the sentinels have sent its clients away.
+//! - (i) There is no other rival if that primary was uncontested, the new one has its history from it, and its stamp is less than an
+//!   expiry after the last sight of that primary. A primary in between has then not lasted for its quarantine.
+//! - (j) A new primary that refuses writes, and still has its predecessor's marker, has its whole quarantine before it. That protects
+//!   the holder as an extension does, while the sentinels name this server.
+//!
+//! The model assumes two things. Without sentinels, a replica takes over only from the primary that it follows. And no replica
+//! returns to a former primary that has clients without sentinels; otherwise there would be no L either.
+//!
 //! A state has no clock, only the time until something ends or since it began. So the search sees every reachable state, however
 //! long the deployment runs.
 //!
@@ -27,12 +41,14 @@
 //! |---|---|
 //! | `deployment` | which deployments are searched |
 //! | `state` | servers and clients |
+//! | `predecessor` | what a holder concludes from the primary that it has left |
 //! | `guard` | what a client believes |
 //! | `step` | what can happen next, and what it changes |
 //! | `trace` | the steps in words |
 
 mod deployment;
 mod guard;
+mod predecessor;
 mod state;
 mod step;
 mod trace;

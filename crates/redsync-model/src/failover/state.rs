@@ -19,6 +19,12 @@ pub(super) struct Server {
     pub(super) role: Role,
     pub(super) identity: Identity,
     pub(super) keys: Keys,
+    /// The history that it followed until it was promoted.
+    pub(super) parent: Option<u8>,
+    /// True if it refuses writes because no replica follows it.
+    pub(super) is_deserted: bool,
+    /// For how many ticks, this one included, the sentinels' last word for it is recent although it was replaced.
+    pub(super) named: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,6 +77,22 @@ pub(super) struct Client {
     pub(super) request: Option<Request>,
     /// For how many ticks the client believes that it holds the lock.
     pub(super) holds: u8,
+    pub(super) predecessor: Option<Predecessor>,
+}
+
+/// What a client remembers of a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Predecessor {
+    pub(super) server: usize,
+    /// What its marker named.
+    pub(super) identity: Identity,
+    /// How many ticks ago the sentinels named it, or a successor without a stamp. Without sentinels: how many ticks ago it answered.
+    pub(super) unseen: u8,
+    /// How many ticks ago the client first saw a successor, if it has.
+    pub(super) replaced: Option<u8>,
+    pub(super) is_demoted: bool,
+    /// True if it refused writes after the client had seen the successor.
+    pub(super) is_deserted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,6 +102,8 @@ pub(super) struct Connection {
     pub(super) marker: Marker,
     /// How many ticks ago the sentinels named this server, if there are sentinels.
     pub(super) named: u8,
+    /// False if the server refused the script, and shows the marker of another one.
+    pub(super) is_stamped: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -89,6 +113,8 @@ pub(super) struct Request {
     pub(super) ago: u8,
     /// True if the server has granted or extended the lease, and the client has not received the answer.
     pub(super) is_applied: bool,
+    /// True if the client's former primary has extended the lease, too.
+    pub(super) is_on_both: bool,
 }
 
 impl State {
@@ -102,14 +128,25 @@ impl State {
                 resets: 0,
             },
             keys: Keys::default(),
+            parent: None,
+            is_deserted: false,
+            named: 0,
         };
-        Self {
+        let mut state = Self {
             servers: (0..deployment.servers).map(server).collect(),
             clients: vec![Client::default(); deployment.expiries.len()],
             faults: deployment.faults,
             newest: Identity { run: deployment.servers as u8 - 1, history: 0, elections: 0, resets: 0 },
             is_stamped_in_vain: false,
+        };
+        if deployment.remembers {
+            let (primary, holds) = (&mut state.servers[0], deployment.expiries[0]);
+            let marker = Marker { identity: primary.identity, age: deployment.oldest(), longest: 0 };
+            primary.keys = Keys { lease: Some(Lease { client: 0, left: holds }), marker: Some(marker) };
+            let connection = Some(Connection { server: 0, marker, named: 0, is_stamped: true });
+            state.clients[0] = Client { connection, holds, ..Client::default() };
         }
+        state
     }
 
     pub(super) fn primary(&self) -> usize {
@@ -130,15 +167,14 @@ impl State {
     }
 
     pub(super) fn tick(&mut self, deployment: &Deployment) {
-        // The clients treat all markers alike that are at least so old: this is the longest quarantine, plus the time for which the
-        // oldest request was on its way.
-        let oldest = 2 * deployment.ceiling() + deployment.cut_off - 1;
+        let oldest = deployment.oldest();
         for server in &mut self.servers {
             if let Role::CutOff(left) = &mut server.role
                 && !deployment.is_planned
             {
                 *left = left.saturating_sub(1);
             }
+            server.named = server.named.saturating_sub(1);
             let lease = server.keys.lease.filter(|lease| lease.left > 1);
             server.keys.lease = lease.map(|lease| Lease { left: lease.left - 1, ..lease });
             if let Some(marker) = &mut server.keys.marker {
@@ -149,9 +185,14 @@ impl State {
             client.holds = client.holds.saturating_sub(1);
             if let Some(connection) = &mut client.connection {
                 connection.marker.tick(oldest);
-                if deployment.is_planned {
-                    connection.named = (connection.named + 1).min(deployment.cut_off + deployment.ceiling());
+                if let Some(word) = deployment.word {
+                    connection.named = (connection.named + 1).min(word + deployment.ceiling());
                 }
+            }
+            if let Some(predecessor) = &mut client.predecessor {
+                predecessor.unseen = (predecessor.unseen + 1).min(expiry + deployment.cut_off - 1);
+                let word = deployment.word.unwrap_or(0);
+                predecessor.replaced = predecessor.replaced.map(|ago| (ago + 1).min(word));
             }
             let request = client.request.map(|request| Request { ago: request.ago + 1, ..request });
             // An answer is worth nothing after the expiry.
@@ -163,6 +204,7 @@ impl State {
 impl Server {
     pub(super) const fn accepts_writes(&self) -> bool {
         match self.role {
+            _ if self.is_deserted => false,
             Role::Primary => true,
             Role::CutOff(left) => left > 0,
             Role::Replica => false,

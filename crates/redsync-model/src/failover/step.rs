@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::deployment::Deployment;
-use super::state::{Client, Connection, Keys, Lease, Request, Role, Server, State};
+use super::state::{Client, Connection, Keys, Lease, Marker, Predecessor, Request, Role, Server, State};
 use crate::rules::Rule;
 
 /// One step. Clients and servers have numbers, from zero.
@@ -30,6 +30,19 @@ pub(crate) enum Step {
     /// The client receives the answer.
     Hear {
         client: usize,
+        are_sentinels_silent: bool,
+    },
+    /// A client asks the primary that it has left.
+    AskPredecessor {
+        client: usize,
+    },
+    /// A released client connects, asks for the lease and receives the answer, all at once.
+    Try {
+        server: usize,
+    },
+    /// A server loses its replicas, or gets one.
+    ChangeReplicas {
+        server: usize,
     },
     /// A client releases its lease. The server grants it to `next`, a waiter.
     Release {
@@ -67,7 +80,7 @@ pub(crate) enum Step {
 type Condition = fn(&Deployment, &State) -> bool;
 
 /// What must happen in some state of the deployments that name it.
-const SOMETIMES: [(&str, Condition); 4] = [
+const SOMETIMES: [(&str, Condition); 6] = [
     ("holds", |_, state| state.holders().next().is_some()),
     ("ignores a grant", |_, state| {
         state.clients.iter().enumerate().any(|(client, it)| {
@@ -80,6 +93,19 @@ const SOMETIMES: [(&str, Condition); 4] = [
         deployment
             .promoted_holder(state)
             .is_some_and(|(age, _)| age >= deployment.ceiling() + deployment.cut_off)
+    }),
+    // The present lease does not last as long as a cut-off primary grants, so only the predecessor can have let this one count.
+    ("outlasts a takeover", |deployment, state| {
+        let Client { connection, holds, predecessor, .. } = state.clients[0];
+        let is_young = |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
+        let has_successor = predecessor.is_some_and(|predecessor| predecessor.replaced.is_some());
+        let lasts_longer = state.servers.iter().all(|server| {
+            server.role == Role::Primary || server.keys.lease.is_none_or(|lease| lease.left < holds)
+        });
+        has_successor && lasts_longer && holds == deployment.expiries[0] && connection.is_some_and(is_young)
+    }),
+    ("holds without a lease", |_, state| {
+        state.clients[0].holds > 0 && state.servers.iter().all(|server| server.keys.lease.is_none())
     }),
     // No grant of a former primary lasts so long.
     ("extends on a promoted server", |deployment, state| {
@@ -95,12 +121,22 @@ impl Model for Deployment {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State::first(self)]
+        let mut first = State::first(self);
+        self.remember(&mut first, 0, true);
+        vec![first]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        if self.remembers && state.clients[0].holds == 0 {
+            return;
+        }
         steps.push(Step::Tick);
-        (0..state.clients.len()).for_each(|client| self.client_steps(state, client, steps));
+        if self.remembers {
+            self.client_steps(state, 0, steps);
+            steps.extend((0..state.servers.len()).map(|server| Step::Try { server }));
+        } else {
+            (0..state.clients.len()).for_each(|client| self.client_steps(state, client, steps));
+        }
         (0..state.servers.len()).for_each(|server| self.server_steps(state, server, steps));
     }
 
@@ -127,11 +163,22 @@ impl Model for Deployment {
 impl Deployment {
     fn client_steps(&self, state: &State, client: usize, steps: &mut Vec<Step>) {
         let me = state.clients[client];
+        let is_early = !self.keeps(Rule::DesertionsFollowTheTakeover);
+        if me.predecessor.is_some_and(|it| is_early || !me.is_connected_to(it.server)) {
+            steps.push(Step::AskPredecessor { client });
+        }
         if let Some(request) = me.request {
-            steps.push(if request.is_applied { Step::Hear { client } } else { Step::Apply { client } });
+            if !request.is_applied {
+                return steps.push(Step::Apply { client });
+            }
+            steps.push(Step::Hear { client, are_sentinels_silent: false });
+            if self.word.is_some() && !self.is_planned {
+                steps.push(Step::Hear { client, are_sentinels_silent: true });
+            }
             return;
         }
-        let others = (0..state.servers.len()).filter(|server| !me.is_connected_to(*server));
+        let is_new = |server: &usize| me.connection.is_none_or(|at| at.server != *server || !at.is_stamped);
+        let others = (0..state.servers.len()).filter(is_new);
         steps.extend(others.map(|server| Step::Connect { client, server }));
         let Some(Connection { server, .. }) = me.connection else { return };
         if me.holds > 0 || !self.keeps(Rule::ExtensionsNeedALease) {
@@ -139,6 +186,9 @@ impl Deployment {
         }
         if me.holds == 0 {
             steps.push(Step::Ask { client });
+        }
+        if self.remembers {
+            return;
         }
         let has_lease = state.servers[server].is_leased_to(client);
         if me.holds > 0 || has_lease {
@@ -159,12 +209,21 @@ impl Deployment {
         if faults.resets > 0 && it.keys.marker.is_some_and(|marker| marker.identity == it.identity) {
             steps.push(Step::ResetCounters { server });
         }
+        let may_change = match it.role {
+            Role::Primary => true,
+            Role::CutOff(_) => !it.is_deserted || self.is_planned,
+            Role::Replica => false,
+        };
+        if self.needs_replicas && may_change {
+            steps.push(Step::ChangeReplicas { server });
+        }
         match it.role {
             Role::Replica => {
                 let is_source = |with: &usize| state.servers[*with].role != Role::Replica;
                 let sources = (0..state.servers.len()).filter(is_source);
                 steps.extend(sources.map(|with| Step::CatchUp { replica: server, with }));
-                if faults.failovers > 0 {
+                let follows = it.identity.history == state.servers[state.primary()].identity.history;
+                if faults.failovers > 0 && (follows || self.word.is_some() || !self.remembers) {
                     steps.push(Step::Promote { replica: server });
                 }
             }
@@ -188,24 +247,27 @@ impl Deployment {
     fn take(&self, state: &mut State, step: Step) {
         match step {
             Step::Tick => state.tick(self),
-            Step::Connect { client, server } => {
-                let is_named = !self.is_planned || server == state.primary();
-                if is_named && let Some(marker) = self.run_script(state, client, server) {
-                    state.clients[client].connection = Some(Connection { server, marker, named: 0 });
-                }
-            }
+            Step::Connect { client, server } => self.connect(state, client, server),
             Step::Ask { client } => self.ask(state, client),
             Step::Extend { client } => send(state, client, true),
             Step::Apply { client } => self.apply(state, client),
-            Step::Hear { client } => self.hear(state, client),
+            Step::Hear { client, are_sentinels_silent } => self.hear(state, client, are_sentinels_silent),
+            Step::AskPredecessor { client } => self.ask_predecessor(state, client),
+            Step::Try { server } => self.try_once(state, server),
+            Step::ChangeReplicas { server } => state.servers[server].is_deserted ^= true,
             Step::Release { client, next } => self.release(state, client, next),
             Step::CatchUp { replica, with } => {
                 let Server { identity, keys, .. } = state.servers[with];
                 let replica = &mut state.servers[replica];
+                // A holder takes its lease again, so a replica without it is the worst case. That saves many states.
+                let keys = Keys { lease: keys.lease.filter(|_| !self.remembers), ..keys };
                 (replica.identity.history, replica.keys) = (identity.history, keys);
             }
             Step::Promote { replica } => {
                 state.newest.history += 1;
+                let it = &mut state.servers[replica];
+                (it.parent, it.is_deserted) =
+                    (self.remembers.then_some(it.identity.history), self.needs_replicas);
                 state.servers[replica].identity.history = state.newest.history;
                 self.elect(state, replica);
             }
@@ -217,7 +279,8 @@ impl Deployment {
                 self.elect(state, server);
             }
             Step::Demote { server } => {
-                state.servers[server].role = Role::Replica;
+                let it = &mut state.servers[server];
+                (it.role, it.parent, it.is_deserted) = (Role::Replica, None, false);
                 if !self.connections_survive {
                     state.hang_up(server);
                 }
@@ -236,12 +299,44 @@ impl Deployment {
         }
     }
 
+    fn connect(&self, state: &mut State, client: usize, server: usize) {
+        if self.word.is_some() && server != state.primary() {
+            return;
+        }
+        let (it, predecessor) = (state.servers[server], state.clients[client].predecessor);
+        let stamped = if it.is_deserted { None } else { self.run_script(state, client, server) };
+        // (j)
+        let is_inherited = |marker: &Marker| {
+            let is_predecessor_s = |it: Predecessor| it.identity == marker.identity;
+            predecessor.is_some_and(|it| is_predecessor_s(it) || !self.keeps(Rule::PausesHaveNotBegun))
+        };
+        if let Some(marker) = stamped.or(it.keys.marker.filter(is_inherited).filter(|_| it.is_deserted)) {
+            let is_stamped = stamped.is_some();
+            state.clients[client].connection = Some(Connection { server, marker, named: 0, is_stamped });
+            self.remember(state, client, false);
+        }
+    }
+
+    /// A grant that does not count is released at once. So it leaves only the stamp.
+    fn try_once(&self, state: &mut State, server: usize) {
+        let it = state.servers[server];
+        let is_heeded = !self.is_planned || it.role == Role::Primary || it.named > 0;
+        let request = Request { extends: false, ago: 0, is_applied: true, is_on_both: false };
+        if is_heeded
+            && it.accepts_writes()
+            && self.run_script(state, 1, server).is_some_and(|marker| self.grant_counts(marker, request))
+            && it.keys.lease.is_none()
+        {
+            state.clients[1].holds = self.expiries[1];
+        }
+    }
+
     fn ask(&self, state: &mut State, client: usize) {
         if !self.keeps(Rule::MarkersAreReadAfterTheGrant)
-            && let Some(Connection { server, named, .. }) = state.clients[client].connection
+            && let Some(connection) = state.clients[client].connection
         {
-            let Some(marker) = self.run_script(state, client, server) else { return };
-            state.clients[client].connection = Some(Connection { server, marker, named });
+            let Some(marker) = self.run_script(state, client, connection.server) else { return };
+            state.clients[client].connection = Some(Connection { marker, ..connection });
         }
         send(state, client, false);
     }
@@ -253,6 +348,12 @@ impl Deployment {
             return;
         };
         let server = &mut state.servers[connection.server];
+        if !connection.is_stamped {
+            // (j) The client only reads the marker.
+            let is_same = server.keys.marker.is_some_and(|it| it.identity == connection.marker.identity);
+            state.clients[client].request = is_same.then_some(Request { is_applied: true, ..request });
+            return;
+        }
         // A holder may take its lease again where the server has lost it.
         let is_free = server.keys.lease.is_none();
         if !server.accepts_writes() || !is_free && !server.is_leased_to(client) {
@@ -281,6 +382,9 @@ impl Deployment {
         state.faults.failovers -= 1;
         state.servers[former].role = Role::CutOff(self.cut_off + 1);
         state.servers[server].role = Role::Primary;
+        if self.remembers && self.is_planned {
+            state.servers[former].named = self.word.map_or(0, |word| word + 1);
+        }
     }
 
     /// How old the marker is that a holder on a promoted server knows, and for how long it holds.
@@ -299,7 +403,7 @@ impl Deployment {
 }
 
 fn send(state: &mut State, client: usize, extends: bool) {
-    state.clients[client].request = Some(Request { extends, ago: 0, is_applied: false });
+    state.clients[client].request = Some(Request { extends, ago: 0, is_applied: false, is_on_both: false });
 }
 
 fn restart(state: &mut State, keeps_keys: bool) {

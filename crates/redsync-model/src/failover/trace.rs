@@ -27,14 +27,25 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             format!("{} asks server {} for more time", name(client), server_of(client))
         }
         Step::Apply { client } => {
+            let is_stamped = before.clients[client].connection.is_some_and(|at| at.is_stamped);
             let answer = match request(client) {
+                Some(_) if !is_stamped => "shows the same marker to",
                 Some(request) if request.extends => "extends the lease of",
                 Some(_) => "grants the lease to",
                 None => "refuses",
             };
             format!("server {} {answer} {}", server_of(client), name(client))
         }
-        Step::Hear { client } => format!("{} receives the answer", name(client)),
+        Step::Hear { client, are_sentinels_silent: false } => format!("{} receives the answer", name(client)),
+        Step::Hear { client, .. } => {
+            format!("{} receives the answer; the sentinels are silent", name(client))
+        }
+        Step::AskPredecessor { client } => format!("{} asks the primary that it has left", name(client)),
+        Step::Try { server } => format!("{} tries the lock on server {}", name(1), server + 1),
+        Step::ChangeReplicas { server } => match after.servers[server].is_deserted {
+            true => format!("server {} loses its replicas", server + 1),
+            false => format!("server {} gets a replica", server + 1),
+        },
         Step::Release { client, next } => {
             let next =
                 next.map_or(String::new(), |next| format!(", and the server grants it to {}", name(next)));
