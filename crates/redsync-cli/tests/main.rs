@@ -39,6 +39,7 @@ mod stores;
 mod support;
 mod terminal;
 mod typed_text;
+mod urls;
 mod usage;
 mod waiting;
 mod warn_signal;

@@ -20,6 +20,10 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     pub(crate) fn create(directory: &Path) -> Self {
+        Self::for_hosts(directory, &["localhost", "127.0.0.1"])
+    }
+
+    pub(crate) fn for_hosts(directory: &Path, hosts: &[&str]) -> Self {
         let files = Self {
             authority: directory.join("ca.pem"),
             server: directory.join("server.pem"),
@@ -27,11 +31,11 @@ impl Certificates {
             client: directory.join("client.pem"),
             client_key: directory.join("client.key"),
         };
-        files.sign().unwrap_or_else(|error| panic!("cannot make test certificates: {error}"));
+        files.sign(hosts).unwrap_or_else(|error| panic!("cannot make test certificates: {error}"));
         files
     }
 
-    fn sign(&self) -> Result<(), Error> {
+    fn sign(&self, hosts: &[&str]) -> Result<(), Error> {
         let mut params = named("redsync testkit CA", &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -39,7 +43,7 @@ impl Certificates {
         write(&self.authority, &params.self_signed(&key)?.pem());
         let authority = Issuer::new(params, key);
 
-        let mut params = named("redsync testkit server", &["localhost", "127.0.0.1"])?;
+        let mut params = named("redsync testkit server", hosts)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         issue(params, &authority, &self.server, &self.server_key)?;
 

@@ -41,11 +41,13 @@
 //! | `failover` | a primary and its replica behind one address: [`Pair`] |
 //! | `cluster` | a Redis Cluster: [`Cluster`] |
 //! | `sentinel` | a primary, its replicas and their sentinels: [`Sentinels`] |
+//! | `lone_sentinel` | one sentinel with options of its own, such as TLS |
 //! | `liar` | a server that gives false answers: [`Liar`] |
 //! | `postgres` | [`PostgresServer`] and its sessions |
 //! | `clock` | a server's clock under the test's control |
 //! | `client` | a single client connection |
 //! | `certificates` | a CA, a server and a client certificate |
+//! | `renewal` | new certificates for a server that runs |
 //! | `fuzz` | [`fuzz()`]: mutations of a small corpus, for parsers |
 //! | `secrets` | [`addresses_with_secrets`]: addresses that must not show a password |
 //! | `soak` | [`repetitions`] |
@@ -64,6 +66,7 @@ mod failover;
 mod front;
 mod fuzz;
 mod liar;
+mod lone_sentinel;
 mod place;
 mod port;
 mod postgres;
@@ -71,6 +74,7 @@ mod process;
 mod programs;
 mod provider;
 mod proxy;
+mod renewal;
 mod resp;
 mod secrets;
 mod sentinel;

@@ -133,6 +133,11 @@ pub(crate) fn done_unreleased(error: &Error) {
     tracing::warn!(lock = error.name().map(LockName::as_str), %error, "work is done, but its release failed");
 }
 
+#[cfg(feature = "tls")]
+pub(crate) fn certificate_file_unusable(error: &str) {
+    tracing::warn!(%error, "certificate file is unusable; its last good content stays in use");
+}
+
 /// No runtime is left to release a lock.
 pub(crate) fn unsent(lock: &LockName, expiry: Duration) {
     tracing::warn!(

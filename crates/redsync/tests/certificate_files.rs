@@ -1,8 +1,9 @@
-//! Certificates and keys in files as people save them.
+//! Certificates and keys in files as people save and replace them.
 
 use std::fs;
+use std::time::Duration;
 
-use crate::support::assert_contains;
+use crate::support::{DEADLINE, assert_contains};
 use redsync::{Error, Redsync};
 use redsync_testkit::RedisServer;
 
@@ -120,4 +121,112 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         let error = case.connect(file, content).await.unwrap_err();
         assert_contains(&error.to_string(), &[said]);
     }
+}
+
+/// A holder whose URL names copies of the server's files.
+struct Holder {
+    case: Case,
+    guard: redsync::Guard,
+}
+
+impl Holder {
+    const FILES: [&str; 3] = ["ca.pem", "client.pem", "client.key"];
+
+    async fn new() -> Self {
+        let case = Case::new();
+        for file in Self::FILES {
+            fs::write(case.directory.path().join(file), case.read(file)).unwrap();
+        }
+        let [from, to] = [case.server.dir(), case.directory.path()].map(|path| path.display().to_string());
+        let redsync = Redsync::connect([case.server.tls_url().replace(&from, &to)]).await.unwrap();
+        let guard = redsync.mutex("name").expiry(Duration::from_secs(60)).lock().await.unwrap();
+        Self { case, guard }
+    }
+
+    fn write(&self, file: &str, content: &str) {
+        fs::write(self.case.directory.path().join(file), content).unwrap();
+    }
+
+    /// Breaks the connection, and extends the lock on a new one.
+    async fn reconnect(&self) -> Result<(), Error> {
+        self.case.server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        let began = std::time::Instant::now();
+        loop {
+            match self.guard.extend().await {
+                // The first request may still find the old connection.
+                Err(error) if error.remedy().is_none() && began.elapsed() < DEADLINE => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                extended => return extended.map(drop),
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_when_all_certificates_are_replaced() {
+    let holder = Holder::new().await;
+    holder.case.server.renew_certificates(&["localhost"]);
+    for file in Holder::FILES {
+        holder.write(file, &holder.case.read(file));
+    }
+
+    holder.reconnect().await.unwrap();
+
+    // The last good content is the new one, not that of the start.
+    for file in Holder::FILES {
+        holder.write(file, "");
+    }
+    holder.reconnect().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_while_a_certificate_file_is_unusable() {
+    let holder = Holder::new().await;
+    for file in Holder::FILES {
+        let good = holder.case.read(file);
+        let mut contents = vec![String::new(), good[..good.len() / 2].to_owned()];
+        contents.extend(match file {
+            // A bundle that ends before the authority that counts.
+            "ca.pem" => [3, 20, 28, 90].map(|length| format!("{OTHER}{}", &good[..length])).to_vec(),
+            // One half of the next pair.
+            "client.pem" => vec![OTHER.to_owned(), include_str!("certificates/version_1.pem").to_owned()],
+            _ => vec![OTHER_KEY.to_owned()],
+        });
+        for content in contents {
+            holder.write(file, &content);
+            holder.reconnect().await.unwrap_or_else(|error| panic!("{file} with {content:?}: {error}"));
+        }
+        fs::remove_file(holder.case.directory.path().join(file)).unwrap();
+        holder.reconnect().await.unwrap_or_else(|error| panic!("without {file}: {error}"));
+        holder.write(file, &good);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_while_reading_a_certificate_file_hangs() {
+    let holder = Holder::new().await;
+    let path = holder.case.directory.path().join("ca.pem");
+    fs::remove_file(&path).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    // A reader of the pipe waits until this end is closed.
+    let writer = fs::File::options().read(true).write(true).open(&path).unwrap();
+
+    let reconnected = holder.reconnect().await;
+
+    fs::remove_file(&path).unwrap();
+    drop(writer);
+    reconnected.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_authority_that_is_removed_from_its_file_is_no_longer_trusted() {
+    let holder = Holder::new().await;
+    holder.write("ca.pem", OTHER);
+    // An unusable key does not hold the new authorities back.
+    holder.write("client.key", "");
+
+    let error = holder.reconnect().await.unwrap_err();
+
+    assert_contains(&error.to_string(), &["invalid peer certificate"]);
 }

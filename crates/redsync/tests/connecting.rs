@@ -97,8 +97,11 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
 
     let both = format!("{url}&ca={}/ca.pem", server.dir().display());
     assert_contains(&Redsync::connect([both]).await.unwrap_err().to_string(), &["ca=FILE has no use"]);
-    let other = url.replace("insecure", "off");
-    assert_contains(&Redsync::connect([other]).await.unwrap_err().to_string(), &["tls can only be insecure"]);
+    let other = url.replace("insecure", "lax");
+    assert_contains(
+        &Redsync::connect([other]).await.unwrap_err().to_string(),
+        &["tls must be true, false or insecure"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,7 +396,7 @@ async fn assert_refused_without_password(url: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_in_the_parameters_of_a_refused_url_is_not_shown() {
     assert_refused_without_password("redis+unix:///run/redis.sock?password=p@hunter2&colour=red").await;
-    assert_refused_without_password("redis://127.0.0.1?password=p@hunter2").await;
+    assert_refused_without_password("redis://127.0.0.1:1?password=p@hunter2&colour=red").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -406,7 +409,7 @@ async fn a_password_that_was_not_percent_encoded_is_not_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificate_files_are_read_when_the_url_is_parsed() {
+async fn a_certificate_file_may_vanish_before_the_first_connection() {
     let server = RedisServer::builder().tls().start();
     let copy = tempfile::tempdir().unwrap();
     let ca = copy.path().join("ca.pem");

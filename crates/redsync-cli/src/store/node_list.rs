@@ -76,13 +76,19 @@ fn begins_anew(text: &str, at: usize) -> bool {
     let is_host =
         || !next.is_empty() && !next.split(is_separator).next().is_some_and(|word| word.contains('='));
     // The name of a file may have a `#`, and so may a password before its `@`.
-    let is_remark = address.starts_with(['r', 'v'])
-        && has_scheme(address)
+    let is_remark = has_scheme(address)
+        && !is_local(address)
         && next.starts_with("# ")
         && !next.lines().next().is_some_and(|line| line.contains('@'));
     let begins_comment =
         is_remark || next.starts_with('#') && rest[..rest.len() - next.len()].contains(LINE_ENDS);
     has_scheme(next) || begins_comment || !has_scheme(address) && address.contains('=') && is_host()
+}
+
+/// True for the URL of a file or of a store in memory.
+fn is_local(url: &str) -> bool {
+    let scheme = url.split(':').next().unwrap_or_default();
+    ["sqlite", "memory"].iter().any(|local| scheme.eq_ignore_ascii_case(local))
 }
 
 /// Returns what follows `export REDSYNC_NODES=`, with or without `export`.
@@ -121,7 +127,9 @@ fn has_scheme(text: &str) -> bool {
         Some((scheme, rest)) => {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
                 && scheme.chars().all(is_part)
-                && (rest.starts_with("//") || scheme.eq_ignore_ascii_case("memory"))
+                && (rest.starts_with("//")
+                    || scheme.eq_ignore_ascii_case("memory")
+                    || scheme.eq_ignore_ascii_case("unix") && rest.starts_with('/'))
         }
         None => false,
     }
@@ -152,6 +160,10 @@ mod tests {
     fn a_url_may_contain_separators() {
         for text in [
             "redis+sentinel://a:26379,b:26379,c:26379/main",
+            "redis-sentinel://a:26379,b:26379/2#main",
+            "rediss://a/#insecure",
+            "unix:/run/redis.sock?database=1",
+            "redis://a?password=b,c&db=1",
             "redis://:a;b@host",
             "sqlite:///var/my locks/locks.db",
             "redis://:a%2Cb@host",
@@ -182,6 +194,12 @@ mod tests {
         ] {
             assert_eq!(split(text).unwrap(), ["redis://a", "redis://b"], "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_comment_may_follow_a_fragment_and_any_scheme_of_a_server() {
+        let urls = ["rediss://a/#insecure", "redis-sentinel://a,b#main", "unix:///run/redis.sock", "tcp://c"];
+        assert_eq!(split(&urls.map(|url| format!("{url} # note\n")).concat()).unwrap(), urls);
     }
 
     #[test]

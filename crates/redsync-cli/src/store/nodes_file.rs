@@ -52,13 +52,8 @@ impl NodesFile {
 
     /// Finds that all users can read a password among `urls`, the addresses in this file.
     pub(crate) fn exposed_password(&self, urls: &[String]) -> Option<Finding> {
-        let has_password = |url: &String| {
-            let login = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
-            login.is_some_and(|(login, _)| !login.starts_with('/'))
-                || ["password=", "pass="].iter().any(|name| url.to_ascii_lowercase().contains(name))
-        };
         let is_public = fs::metadata(&self.path).ok()?.mode() & 0o004 != 0;
-        (is_public && urls.iter().any(has_password)).then(|| {
+        (is_public && urls.iter().any(|url| has_password(url))).then(|| {
             let path = self.path.display();
             Finding::new(
                 Severity::Warning,
@@ -68,6 +63,17 @@ impl NodesFile {
             .with_fix(format!("give it the group of the users that lock, and chmod 0640 {path}"))
         })
     }
+}
+
+/// True if `url` has a password before its `@`, or in a parameter.
+fn has_password(url: &str) -> bool {
+    let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());
+    let login = authority.and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
+    login.is_some_and(|(_, password)| !password.is_empty()) || has_password_parameter(url)
+}
+
+fn has_password_parameter(url: &str) -> bool {
+    ["password=", "pass=", "auth="].iter().any(|name| url.to_ascii_lowercase().contains(name))
 }
 
 /// True unless the file is certainly absent. A link without a target counts, and so does a directory that this user cannot search.
@@ -93,7 +99,7 @@ fn addresses(bytes: &[u8]) -> Result<Vec<String>, String> {
         let before = marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
         if before.is_some_and(|before| {
             !before.contains('#')
-                && ["sqlite:", "password="].iter().any(|mark| before.to_lowercase().contains(mark))
+                && (before.to_lowercase().contains("sqlite:") || has_password_parameter(before))
         }) {
             return Err(format!(
                 "line {number}: its # may belong to a path or password; give a comment a line of its own"
@@ -123,6 +129,20 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn a_user_or_a_password_file_is_no_password() {
+        for url in
+            ["redis://:p@h", "unix://ann:p@/s", "redis://h?auth=p", "redis+sentinel://h/m?sentinelPassword=p"]
+        {
+            assert!(has_password(url), "{url}");
+        }
+        for url in
+            ["redis://ann:@h", "redis://ann@h:1?password_file=/p", "redis://h:1?user=a@b", "unix:///a:b@c"]
+        {
+            assert!(!has_password(url), "{url}");
+        }
+    }
 
     #[test]
     fn a_link_without_a_target_is_not_an_absent_file() {

@@ -3,6 +3,7 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::host::is_host;
+use super::parameters::{Meaning, Setting};
 
 /// Returns the URL that a connection string stands for. The error is the reason, and quotes nothing.
 pub(super) fn url(text: &str) -> Result<String, String> {
@@ -25,13 +26,25 @@ pub(super) fn url(text: &str) -> Result<String, String> {
             "defaultdatabase" => database = value,
             "ssl" if value.eq_ignore_ascii_case("true") => has_tls = Some(true),
             "ssl" if value.eq_ignore_ascii_case("false") => has_tls = Some(false),
-            "ca" | "cert" | "key" | "tls" | "failover" | "replicas" => parameters.push(part),
             name if OF_THAT_CLIENT.contains(&name) => {}
-            _ => {
-                return Err(refuse(
-                    "a connection string takes user, password, ssl, defaultDatabase and a URL's parameters",
-                ));
-            }
+            name => match Meaning::of(name) {
+                // A connection string has no percent-encoding in its login.
+                Some((name, Meaning::Sets(setting))) if setting.is_login() => {
+                    parameters.push(format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+                }
+                Some((name, Meaning::Sets(Setting::Primary))) => {
+                    return Err(refuse(&format!(
+                        "{name} is for sentinels, which need redis+sentinel://HOST,HOST/NAME"
+                    )));
+                }
+                Some((_, Meaning::Tuning)) => {}
+                Some((name, _)) if name != "ssl" => parameters.push(format!("{name}={value}")),
+                _ => {
+                    return Err(refuse(
+                        "a connection string takes user, password, ssl, defaultDatabase and a URL's parameters",
+                    ));
+                }
+            },
         }
     }
     let host = match hosts.as_slice() {
@@ -64,16 +77,13 @@ pub(crate) const AS_URL: &str =
     "write a URL: redis://:PASSWORD@HOST:PORT, or rediss://:PASSWORD@HOST:PORT for TLS";
 
 /// Options that only tell that client how to work.
-const OF_THAT_CLIENT: [&str; 13] = [
+const OF_THAT_CLIENT: [&str; 10] = [
     "abortconnect",
     "allowadmin",
     "asynctimeout",
     "checkcertificaterevocation",
     "connectretry",
-    "connecttimeout",
-    "keepalive",
     "name",
-    "protocol",
     "resolvedns",
     "responsetimeout",
     "sslprotocols",
@@ -94,6 +104,10 @@ mod tests {
             ("h.example:6379, password = p , ssl=false, defaultDatabase=3", "redis://:p@h.example:6379/3"),
             ("h.example,ssl=true,user=ann,password=p", "rediss://ann:p@h.example:6380"),
             ("h.example:6380,password=p", "rediss://:p@h.example:6380"),
+            (
+                "h.example:1,username=a+b,password_file=/p,protocol=resp2,connectTimeout=5",
+                "redis://:@h.example:1?username=a%2Bb&password_file=/p&protocol=resp2",
+            ),
             ("localhost,password=p", "redis://:p@localhost:6379"),
             ("[::1],password=p,failover=on", "redis://:p@[::1]:6379?failover=on"),
         ] {

@@ -18,9 +18,14 @@ mod into;
 pub(crate) mod list;
 mod memory;
 mod open;
+mod parameters;
 pub(crate) mod place;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+mod scheme;
+mod secret;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only `redacted` uses it then"))]
+mod server_url;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 pub(crate) mod url;

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use super::connection_string::AS_URL;
+use super::parameters::AS_SENTINELS;
+use super::scheme::{self, Scheme};
 use super::{InvalidUrl, MemoryNode, Node, url};
 use crate::clock::Clock;
 use crate::sync::Mutex;
@@ -15,10 +17,14 @@ use crate::sync::Mutex;
 /// [`InvalidUrl`] if the URL is not understood, or if this build does not support its kind of node.
 pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl> {
     let url = &*url::read(url)?;
-    match url::scheme(url).map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
+    match scheme::split(url).map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
         Some("memory") => memory(url, clock),
         Some("sqlite") => sqlite(url),
-        Some(scheme) if url::SERVERS.contains(&scheme) => redis(url),
+        Some(scheme) if Scheme::of(scheme).is_some() => redis(url),
+        // Celery has one such URL for each sentinel, and the primary's name elsewhere.
+        Some("sentinel") => {
+            Err(InvalidUrl::new(url, format!("sentinel:// names no primary; {AS_SENTINELS}")))
+        }
         Some(other) => Err(InvalidUrl::new(url, format!("{other}:// names no node; {KINDS}"))),
         None if url.contains("://") => {
             Err(InvalidUrl::new(url, format!("its scheme names no node; {KINDS}")))
@@ -108,9 +114,8 @@ mod tests {
         assert!(refused("redis://h:99999").contains("port"), "{}", refused("redis://h:99999"));
         assert!(refused("redis://h/first").contains("database number"), "{}", refused("redis://h/first"));
         assert!(
-            refused("redis://h/?colour=red").contains(
-                "\"colour\" is not one of its parameters: it takes the parameters failover and replicas"
-            ),
+            refused("redis://h/?colour=red")
+                .contains("\"colour\" is not one of its parameters; redsync takes db, user, password"),
             "{}",
             refused("redis://h/?c=d")
         );

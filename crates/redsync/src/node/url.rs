@@ -5,6 +5,9 @@ use std::fmt;
 
 use super::connection_string;
 use super::host::{is_host, is_host_name};
+use super::scheme::{self, Kind, Scheme};
+use super::secret::{HIDDEN, has_password};
+use super::server_url::ServerUrl;
 
 /// A node URL that cannot be used, and the reason. Shows no password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,14 +19,6 @@ pub struct InvalidUrl {
 impl InvalidUrl {
     pub(crate) fn new(url: &str, reason: impl Into<String>) -> Self {
         Self { url: redacted(url), reason: reason.into() }
-    }
-}
-
-#[cfg(feature = "redis")]
-impl InvalidUrl {
-    /// The reason, without the URL.
-    pub(crate) fn reason(&self) -> &str {
-        &self.reason
     }
 }
 
@@ -42,7 +37,7 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     while let Some(inner) = unquoted(url) {
         url = inner.trim_matches(is_blank);
     }
-    match scheme(url) {
+    match scheme::split(url) {
         None if url.contains('=') => match connection_string::url(url) {
             Ok(url) => Ok(url.into()),
             Err(reason) => Err(InvalidUrl { url: HIDDEN.to_owned(), reason }),
@@ -57,7 +52,10 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
 /// its marks. Then only the scheme is left.
 pub fn redacted(url: &str) -> String {
     let Ok(url) = read(url) else { return HIDDEN.to_owned() };
-    let Some((scheme, rest)) = scheme(&url) else { return HIDDEN.to_owned() };
+    if let Some(shown) = ServerUrl::read(&url).ok().and_then(|url| url.shown()) {
+        return shown;
+    }
+    let Some((scheme, rest)) = scheme::split(&url) else { return HIDDEN.to_owned() };
     let separator = if scheme.eq_ignore_ascii_case("memory") { ":" } else { "://" };
     format!("{scheme}{separator}{}", understood(scheme, rest).unwrap_or(HIDDEN))
 }
@@ -70,61 +68,26 @@ fn understood<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     if rest.contains('#') || !parameters.split('&').all(|part| part.is_empty() || is_parameter(part)) {
         return None;
     }
-    match scheme.as_str() {
-        "memory" => (rest.is_empty() || is_host_name(rest)).then_some(rest),
-        "sqlite" | "redis+unix" | "valkey+unix" => {
-            (address.starts_with('/') && !has_password(address)).then_some(address)
-        }
-        _ if SERVERS.contains(&&*scheme) => {
-            let (authority, path) = address.split_once('/').unwrap_or((address, ""));
-            let hosts = authority.rfind('@').map_or(0, |at| at + 1);
-            let (is_watched, is_cluster) = (scheme.ends_with("+sentinel"), scheme.ends_with("+cluster"));
-            let (name, database) =
-                if is_watched { path.split_once('/').unwrap_or((path, "")) } else { ("", path) };
-            let are_hosts = match is_watched || is_cluster {
-                true => authority[hosts..].split(',').all(is_host),
-                false => is_host(&authority[hosts..]),
-            };
-            let is_clear = are_hosts
-                && (name.is_empty() || is_host_name(name))
-                && database.bytes().all(|byte| byte.is_ascii_digit());
-            is_clear.then_some(&address[hosts..])
-        }
-        _ => None,
+    let kind = match scheme.as_str() {
+        "memory" => return (rest.is_empty() || is_host_name(rest)).then_some(rest),
+        "sqlite" => Kind::Socket,
+        other => Scheme::of(other)?.kind,
+    };
+    if kind == Kind::Socket {
+        return (address.starts_with('/') && !has_password(address)).then_some(address);
     }
-}
-
-/// The schemes of Redis and Valkey URLs.
-pub(super) const SERVERS: [&str; 14] = [
-    "redis",
-    "rediss",
-    "valkey",
-    "valkeys",
-    "redis+unix",
-    "valkey+unix",
-    "redis+sentinel",
-    "rediss+sentinel",
-    "valkey+sentinel",
-    "valkeys+sentinel",
-    "redis+cluster",
-    "rediss+cluster",
-    "valkey+cluster",
-    "valkeys+cluster",
-];
-
-/// Schemes that people try. Messages may name them, but no other text in a scheme's place.
-const OTHERS: [&str; 9] =
-    ["http", "https", "tcp", "tls", "unix", "file", "redis-sentinel", "redis-socket", "redis-cluster"];
-
-/// Splits a URL after its scheme, if that is a known one.
-pub(super) fn scheme(url: &str) -> Option<(&str, &str)> {
-    let (scheme, rest) = url.split_once(':')?;
-    let is = |other: &&str| scheme.eq_ignore_ascii_case(other);
-    if is(&"memory") || is(&"sqlite") && !rest.starts_with("//") {
-        return Some((scheme, rest));
-    }
-    let is_known = is(&"sqlite") || SERVERS.iter().chain(&OTHERS).any(is);
-    rest.strip_prefix("//").filter(|_| is_known).map(|rest| (scheme, rest))
+    let (authority, path) = address.split_once('/').unwrap_or((address, ""));
+    let hosts = authority.rfind('@').map_or(0, |at| at + 1);
+    let (name, database) =
+        if kind == Kind::Sentinels { path.split_once('/').unwrap_or((path, "")) } else { ("", path) };
+    let are_hosts = match kind {
+        Kind::Server => is_host(&authority[hosts..]),
+        _ => authority[hosts..].split(',').all(is_host),
+    };
+    let is_clear = are_hosts
+        && (name.is_empty() || is_host_name(name))
+        && database.bytes().all(|byte| byte.is_ascii_digit());
+    is_clear.then_some(&address[hosts..])
 }
 
 /// True for `name=value`. An `@` may end a password that began before the parameters.
@@ -133,17 +96,6 @@ fn is_parameter(text: &str) -> bool {
     !name.is_empty()
         && !text.contains('@')
         && name.bytes().all(|letter| letter.is_ascii_lowercase() || letter == b'_')
-}
-
-/// True if `path` seems to go on with a password: `/run/redis.sock,password=…`. A path has no place for one.
-pub(crate) fn has_password(path: &str) -> bool {
-    let path = path.to_ascii_lowercase();
-    let is_secret = |before: &str| {
-        let name = before.trim_end().rsplit(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-        name.starts_with("pas") || ["pwd", "auth", "secret", "token", "requirepass"].contains(&name)
-    };
-    path.match_indices('=').any(|(at, _)| is_secret(&path[..at]))
-        || [" -a ", " --pass"].iter().any(|option| path.contains(option))
 }
 
 fn is_blank(c: char) -> bool {
@@ -155,9 +107,6 @@ fn unquoted(text: &str) -> Option<&str> {
         [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’'), ('«', '»')];
     QUOTES.iter().find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
 }
-
-/// Stands for everything that may be a secret.
-pub(crate) const HIDDEN: &str = "…";
 
 #[cfg(test)]
 mod tests {
@@ -174,6 +123,13 @@ mod tests {
             ("sqlite:///var/my lib/locks.db", "sqlite:///var/my lib/locks.db"),
             ("\"rediss://:p@db.example?ca=/ca.pem\"\n", "rediss://db.example"),
             ("db.example:6380,password=p=,ssl=True", "rediss://db.example:6380"),
+            ("redis://db.example?password=p@ss&db=2&ssl=true", "rediss://db.example/2"),
+            ("rediss://:p@db.example/#insecure", "rediss://db.example"),
+            ("unix://:p@/run/redis.sock?db=2", "redis+unix:///run/redis.sock"),
+            ("redis-sentinel://:p@a,b:1/2#main", "redis+sentinel://a,b:1/main/2"),
+            ("redis://word@db.example", "redis://db.example"),
+            ("redis://ann:p@ss?password=word@db.example", "redis://…"),
+            ("redis-sentinel://ann:12#p@db.example", "redis-sentinel://…"),
             ("redis://db.example:6380,password=p", "redis://…"),
             ("redis://ann:12/p@db.example", "redis://…"),
             ("redis://ann:12?p@db.example", "redis://…"),

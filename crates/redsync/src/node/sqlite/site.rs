@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::node::secret::has_password;
 use crate::node::{InvalidUrl, url};
 
 /// Returns the path that a URL names, and the mode of the store's files if it has one.
@@ -14,7 +15,7 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
     if !path.starts_with('/') || path.len() == 1 {
         return refuse("write sqlite:// and an absolute path: sqlite:///var/lib/app/locks.db");
     }
-    if url::has_password(path) && !Path::new(path).exists() {
+    if has_password(path) && !Path::new(path).exists() {
         return refuse("a file takes no password");
     }
     let Some(parameters) = parameters else { return Ok((path.into(), None)) };

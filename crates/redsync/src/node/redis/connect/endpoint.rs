@@ -5,6 +5,9 @@ use std::path::PathBuf;
 #[cfg(feature = "tls")]
 use std::sync::Arc;
 
+#[cfg(feature = "tls")]
+use crate::node::redis::connect::tls_settings::TlsSettings;
+
 /// Where a server is.
 #[derive(Clone)]
 pub(crate) enum Endpoint {
@@ -18,9 +21,10 @@ pub(crate) enum Endpoint {
         port: u16,
         /// The host, as its certificate must name it.
         name: rustls::pki_types::ServerName<'static>,
-        config: Arc<rustls::ClientConfig>,
-        /// False if the client accepts any certificate.
-        is_verified: bool,
+        settings: Arc<TlsSettings>,
+        /// True if a cluster or a sentinel has named the host. If it is an IP address, the certificate may name a host of the URL
+        /// instead.
+        is_announced: bool,
     },
     Unix(PathBuf),
 }
@@ -39,9 +43,9 @@ impl Endpoint {
     pub(crate) fn at(&self, host: String, port: u16) -> io::Result<Self> {
         match self {
             #[cfg(feature = "tls")]
-            Self::Tls { config, is_verified, .. } => {
+            Self::Tls { settings, .. } => {
                 let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-                Ok(Self::Tls { host, port, name, config: Arc::clone(config), is_verified: *is_verified })
+                Ok(Self::Tls { host, port, name, settings: Arc::clone(settings), is_announced: true })
             }
             _ => Ok(Self::Tcp { host, port }),
         }
@@ -51,7 +55,7 @@ impl Endpoint {
     pub(crate) fn is_verified(&self) -> bool {
         match self {
             #[cfg(feature = "tls")]
-            Self::Tls { is_verified, .. } => *is_verified,
+            Self::Tls { settings, .. } => settings.is_verified,
             _ => true,
         }
     }

@@ -12,3 +12,5 @@ pub(crate) mod pem;
 pub(crate) mod stream;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+#[cfg(feature = "tls")]
+pub(crate) mod tls_settings;

@@ -1,14 +1,47 @@
 //! Files of certificates and keys, as people save them: PEM with other text around it, or DER.
 
+use std::path::{self, PathBuf};
+use std::{fs, io};
+
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 /// A file's name and its content.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Pem {
+    /// As the URL has it.
     pub(crate) path: String,
-    pub(crate) content: Vec<u8>,
+    /// The same file after the program has changed its directory. `None` for a pipe, which can be read only once.
+    absolute: Option<PathBuf>,
+    content: Vec<u8>,
 }
 
 impl Pem {
+    pub(crate) fn open(path: &str) -> io::Result<Self> {
+        let content = fs::read(path)?;
+        let absolute = path::absolute(path).ok().filter(|path| path.is_file());
+        Ok(Self { path: path.to_owned(), absolute, content })
+    }
+
+    /// Returns the file as it is now. Blocks. The error is a message for a person, and names the file.
+    pub(crate) fn read_again(&self) -> Result<Self, String> {
+        let Self { path, absolute: Some(absolute), .. } = self else { return Ok(self.clone()) };
+        let content = fs::read(absolute).map_err(|error| format!("cannot read {path}: {error}"))?;
+        let read = Self { content, ..self.clone() };
+        if read != *self && read.ends_in_a_first_line() {
+            return Err(format!("{path} is cut off"));
+        }
+        Ok(read)
+    }
+
+    /// True if the file ends before the data of a section. The sections before it are complete, but they are not all.
+    fn ends_in_a_first_line(&self) -> bool {
+        let text = self.text();
+        let last = text.trim_end().lines().next_back().unwrap_or_default();
+        !last.is_empty()
+            && ("-----BEGIN ".starts_with(last)
+                || last.starts_with("-----BEGIN ") && !last.contains("-----END "))
+    }
+
     /// Returns all certificates in the file. The error is a message for a person, and names the file.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         if self.der_begins_with(SEQUENCE) {

@@ -21,10 +21,11 @@ pub(crate) async fn connect(endpoint: &Endpoint, first: &FirstBytes) -> io::Resu
     match endpoint {
         Endpoint::Tcp { host, port } => Ok(Box::new(first.record(connect_tcp(host, *port).await?))),
         #[cfg(feature = "tls")]
-        Endpoint::Tls { host, port, name, config, .. } => {
+        Endpoint::Tls { host, port, name, settings, is_announced } => {
+            let config = settings.config(*is_announced).await;
             let stream = connect_tcp(host, *port).await?;
             let peer = stream.peer_addr()?;
-            let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
+            let connector = tokio_rustls::TlsConnector::from(config);
             tokio::select! {
                 biased;
                 secured = connector.connect(name.clone(), first.record(stream)) => Ok(Box::new(secured?)),

@@ -15,41 +15,52 @@ use rustls::{
 
 use crate::node::redis::connect::pem::Pem;
 
-/// How a URL wants TLS.
-pub(crate) struct Wishes {
-    /// False with `tls=insecure`: the client accepts any certificate.
-    pub(crate) verifies: bool,
-    /// `ca=FILE`, in place of the system's authorities.
-    pub(crate) authorities: Option<Pem>,
-    /// `cert=FILE&key=FILE`
-    pub(crate) client: Option<(Pem, Pem)>,
-}
-
-/// Builds the settings for connections to a server. The error is a message for a person, and names the file.
-pub(crate) fn config(wishes: &Wishes) -> Result<ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier: Arc<dyn ServerCertVerifier> = match wishes.verifies {
-        true => Arc::new(SignedOrPinned::new(wishes.authorities.as_ref(), &provider)?),
-        false => Arc::new(Anyone(Arc::clone(&provider))),
+/// Builds the settings for connections to a server. A server at an IP address may have the certificate of one of `hosts`.
+pub(crate) fn config(
+    trust: &Trust,
+    hosts: &[ServerName<'static>],
+    identity: Option<&Identity>,
+) -> Result<ClientConfig, String> {
+    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+        Trust::Only(verifier) => Arc::new(SignedOrPinned { hosts: hosts.to_vec(), ..verifier.clone() }),
+        Trust::Anyone => Arc::new(Anyone(provider())),
     };
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    Ok(match &wishes.client {
+    Ok(match identity {
         None => config.with_no_client_auth(),
-        Some((certificate, key)) => {
-            config.with_client_cert_resolver(client_certificate(certificate, key, &provider)?)
-        }
+        Some(identity) => config.with_client_cert_resolver(Arc::clone(identity)),
     })
 }
 
+/// Which certificates the client accepts.
+pub(crate) enum Trust {
+    Only(SignedOrPinned),
+    /// `tls=insecure`
+    Anyone,
+}
+
+impl Trust {
+    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a person, and names the file.
+    pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, String> {
+        SignedOrPinned::new(authorities).map(Self::Only)
+    }
+}
+
+/// The client's certificate and its key.
+pub(crate) type Identity = Arc<dyn ResolvesClientCert>;
+
 /// Builds the settings for a handshake that always fails. It only shows whether the server speaks TLS.
 pub(crate) fn trusting_nobody() -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
@@ -65,22 +76,26 @@ fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// Builds the client certificate.
-fn client_certificate(
-    certificate: &Pem,
-    key: &Pem,
-    provider: &CryptoProvider,
-) -> Result<Arc<dyn ResolvesClientCert>, String> {
+/// Builds the client certificate. The error is a message for a person, and names the file.
+pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String> {
+    let provider = provider();
     let (chain, read) = (certificate.certificates()?, key.private_key()?);
-    let certified = match CertifiedKey::from_der(chain.clone(), read.clone_key(), provider) {
+    let mismatch = || format!("{} and {} do not belong together", certificate.path, key.path);
+    let certified = match CertifiedKey::from_der(chain.clone(), read.clone_key(), &provider) {
         Ok(certified) => certified,
-        Err(Error::InconsistentKeys(_)) => {
-            return Err(format!("{} and {} do not belong together", certificate.path, key.path));
-        }
+        Err(Error::InconsistentKeys(_)) => return Err(mismatch()),
         // This library cannot check a certificate of version 1. The server decides whether to accept it.
         Err(Error::InvalidCertificate(_)) => {
             let signing = provider.key_provider.load_private_key(read);
-            CertifiedKey::new(chain, signing.map_err(|error| format!("{}: {error}", key.path))?)
+            let signing = signing.map_err(|error| format!("{}: {error}", key.path))?;
+            // A certificate contains its public key byte for byte.
+            let is_in = |public: &[u8], own: &CertificateDer<'_>| {
+                own.windows(public.len()).any(|part| part == public)
+            };
+            if signing.public_key().zip(chain.first()).is_some_and(|(public, own)| !is_in(&public, own)) {
+                return Err(mismatch());
+            }
+            CertifiedKey::new(chain, signing)
         }
         Err(error) => return Err(format!("{}: {error}", certificate.path)),
     };
@@ -94,15 +109,16 @@ fn client_certificate(
 /// an authority cannot be a server. Here the URL names this certificate byte for byte, so the server that has
 /// its key is the right one. All other checks stay: the dates, the host's name, and the proof that the server
 /// has the key.
-#[derive(Debug)]
-struct SignedOrPinned {
+#[derive(Clone, Debug)]
+pub(crate) struct SignedOrPinned {
     signed: Arc<WebPkiServerVerifier>,
     pinned: Vec<CertificateDer<'static>>,
+    /// The names that a certificate may have in place of the server's IP address.
+    hosts: Vec<ServerName<'static>>,
 }
 
 impl SignedOrPinned {
-    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a person.
-    fn new(authorities: Option<&Pem>, provider: &Arc<CryptoProvider>) -> Result<Self, String> {
+    fn new(authorities: Option<&Pem>) -> Result<Self, String> {
         let trusted = match authorities {
             Some(pem) => pem.certificates()?,
             None => of_the_system()?,
@@ -119,10 +135,10 @@ impl SignedOrPinned {
             }
             None => _ = roots.add_parsable_certificates(trusted.iter().cloned()),
         }
-        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
         let signed = signed.build().map_err(|error| error.to_string())?;
         let pinned = if authorities.is_some() { trusted } else { Vec::new() };
-        Ok(Self { signed, pinned })
+        Ok(Self { signed, pinned, hosts: Vec::new() })
     }
 }
 
@@ -135,14 +151,22 @@ impl ServerCertVerifier for SignedOrPinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // rustls checks the dates before it returns this error.
-            Err(error) if is_authority_as_server(&error) && self.pinned.contains(end_entity) => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                Ok(ServerCertVerified::assertion())
+        let verify = |name: &ServerName<'_>| {
+            match self.signed.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
+                // rustls checks the dates before it returns this error.
+                Err(error) if is_authority_as_server(&error) && self.pinned.contains(end_entity) => {
+                    verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+                    Ok(ServerCertVerified::assertion())
+                }
+                verified => verified,
             }
-            verified => verified,
-        }
+        };
+        // A provider's servers announce IP addresses, and share the certificate of the endpoint. Whoever has its key could answer for
+        // the URL's host too, so the client trusts nobody new.
+        verify(server_name).or_else(|error| match server_name {
+            ServerName::IpAddress(_) => self.hosts.iter().find_map(|host| verify(host).ok()).ok_or(error),
+            _ => Err(error),
+        })
     }
 
     fn verify_tls12_signature(

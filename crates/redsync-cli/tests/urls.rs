@@ -1,0 +1,52 @@
+//! The URLs that people have for other clients, in each place that names nodes.
+
+use std::fs;
+
+use crate::support::{Machine, finish};
+use redsync_testkit::{RedisServer, servers};
+use serde_json::{Value, json};
+
+#[test]
+fn each_source_of_nodes_takes_the_forms_of_other_clients() {
+    let [secure, plain] =
+        [RedisServer::builder().tls().start(), RedisServer::builder().password("a,b").start()];
+    let others = servers(2);
+    let sentinels = [0, 1].map(|_| RedisServer::builder().sentinel_of("127.0.0.1", others[0].port()).start());
+    let sentinels = sentinels.each_ref().map(RedisServer::address).join(",");
+    let (socket, secure) = (others[1].dir().join("redis.sock"), format!("127.0.0.1:{}", secure.tls_port()));
+    let socket = socket.display();
+    let (urls, shown): (Vec<String>, Vec<String>) = [
+        (format!("rediss://{secure}/#insecure"), format!("rediss://{secure}")),
+        (format!("redis-sentinel://{sentinels}#main"), format!("redis+sentinel://{sentinels}/main")),
+        (format!("unix:{socket}"), format!("redis+unix://{socket}")),
+        (format!("redis://{}?db=2&password=a,b", plain.address()), format!("redis://{}/2", plain.address())),
+    ]
+    .into_iter()
+    .unzip();
+    let machine = Machine::new();
+    fs::write(machine.path("nodes"), format!("# nodes\n{}\n", urls.join(" # a note\n"))).unwrap();
+    let ls = || machine.command(["ls", "--json"]);
+
+    for outcome in [
+        finish(ls().args(urls.iter().flat_map(|url| ["--node", url]))),
+        finish(ls().env("REDSYNC_NODES", urls.join(","))),
+        finish(ls().env("REDSYNC_NODES", urls.join(" "))),
+        finish(ls().env("REDSYNC_NODES_FILE", machine.path("nodes"))),
+    ] {
+        let listed: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
+        assert_eq!((outcome.code, &listed["asked"]), (Some(0), &json!(shown)), "{outcome}");
+    }
+}
+
+#[test]
+fn a_word_alone_before_the_at_sign_is_refused_and_not_shown() {
+    let server = RedisServer::start();
+    let machine = Machine::with_urls(&format!("redis://hunter2@{}", server.address()));
+    for command in [&["run", "job", "echo", "ran"][..], &["doctor"]] {
+        let outcome = machine.redsync(command);
+        assert_eq!((outcome.code, &*outcome.stdout), (Some(64), ""), "{outcome}");
+        let has_forms =
+            ["redis://:PASSWORD@HOST", "redis://USER:@HOST"].map(|form| outcome.stderr.contains(form));
+        assert!(has_forms == [true; 2] && !outcome.stderr.contains("hunter2"), "{outcome}");
+    }
+}

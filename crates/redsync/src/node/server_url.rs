@@ -1,0 +1,402 @@
+//! The URL of a Redis or Valkey server, taken apart. Reads no file.
+//!
+//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Settings`], which refuses a
+//! contradiction. No reason for a refusal quotes a value, because a password that lacks its percent-encoding may reach into any
+//! part of a URL.
+
+use std::net::Ipv6Addr;
+
+use percent_encoding::percent_decode_str;
+
+use super::connection_string::AS_URL;
+use super::host::{is_host, is_host_name};
+use super::parameters::{AS_CLUSTER, AS_SENTINELS, Meaning, SWITCH, Setting, Settings, switch};
+use super::scheme::{self, Kind, Scheme};
+use super::secret::{HIDDEN, has_password};
+
+/// A URL whose parts agree with each other.
+pub(crate) struct ServerUrl<'a> {
+    /// With TLS if any part of the URL asks for it.
+    pub(crate) scheme: Scheme,
+    /// Empty for a socket, and only then.
+    pub(crate) hosts: Vec<Host>,
+    /// The path as it stands in the URL.
+    path: &'a str,
+    pub(crate) settings: Settings,
+    /// The password as it stands in the URL.
+    pub(crate) encoded_password: Option<&'a str>,
+    /// False if the hosts may be a part of a password, because an `@` follows them.
+    is_clear: bool,
+}
+
+impl<'a> ServerUrl<'a> {
+    /// Reads `text`. The error is the reason.
+    pub(crate) fn read(text: &'a str) -> Result<Self, String> {
+        let (written, rest) = scheme::split(text).unwrap_or_default();
+        let scheme = Scheme::of(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
+        let (rest, fragment) = without_fragment(rest, scheme.kind);
+        let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = address.split_at(address.find('/').unwrap_or(address.len()));
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        if authority.contains('#') || scheme.kind != Kind::Sentinels && rest.contains('#') {
+            return Err(HASH.to_owned());
+        }
+        if address.contains("://") {
+            return Err(SEVERAL_URLS.to_owned());
+        }
+        let is_clear = !(login.contains(':') && query.contains('@'));
+        let settings = Settings::default();
+        let mut url = Self { scheme, hosts: Vec::new(), path, settings, encoded_password: None, is_clear };
+        url.read_hosts(hosts, rest[authority.len()..].contains('@'))?;
+        if scheme.has_tls {
+            url.settings.set(Setting::Tls, "its scheme", "true")?;
+        }
+        match fragment {
+            Some(Fragment::Insecure) => url.settings.set(Setting::Verification, "#insecure", "false")?,
+            Some(Fragment::Primary(name)) => url.settings.set(Setting::Primary, "its #NAME", name)?,
+            None => {}
+        }
+        url.read_parameters(query)?;
+        url.read_path(written.contains('-'))?;
+        url.read_login(login)?;
+        url.scheme.has_tls = url.settings.switch(Setting::Tls) == Some(true);
+        url.check()?;
+        Ok(url)
+    }
+
+    /// Returns the URL in redsync's own spelling, without login and parameters. `None` if even that may show a password.
+    pub(crate) fn shown(&self) -> Option<String> {
+        let is_clear = match self.scheme.kind {
+            Kind::Socket => !has_password(self.path),
+            _ => self.is_clear && self.settings.value(Setting::Primary).is_none_or(is_host_name),
+        };
+        is_clear.then(|| self.bare())
+    }
+
+    /// Returns the URL in redsync's own spelling, without login and parameters.
+    pub(crate) fn bare(&self) -> String {
+        let hosts: Vec<&str> = self.hosts.iter().map(|host| host.written.as_str()).collect();
+        let part = |setting| match self.settings.value(setting) {
+            // The end of a password with a slash.
+            Some(text) if text.contains('@') => format!("/{HIDDEN}"),
+            Some(text) => format!("/{}", text.escape_debug()),
+            None => String::new(),
+        };
+        let path = match self.scheme.kind {
+            Kind::Socket => self.path.to_owned(),
+            Kind::Cluster => String::new(),
+            Kind::Server | Kind::Sentinels => part(Setting::Primary) + &part(Setting::Database),
+        };
+        format!("{}://{}{path}", self.scheme, hosts.join(","))
+    }
+
+    /// Returns the path of the socket.
+    pub(crate) fn socket(&self) -> Result<String, String> {
+        decoded(self.path)
+    }
+
+    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of a password.
+    fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), String> {
+        let scheme = self.scheme;
+        match scheme.kind {
+            Kind::Socket if hosts.is_empty() && self.socket()?.len() > 1 => return Ok(()),
+            Kind::Socket => return Err(format!("write redis+unix:// and an absolute path: {AS_SOCKET}")),
+            Kind::Server if hosts.is_empty() && self.path.contains(".sock") => {
+                return Err(format!("it names no host; for a socket, write {AS_SOCKET}"));
+            }
+            _ => {}
+        }
+        let most = if scheme.kind == Kind::Server { 1 } else { usize::MAX };
+        for host in hosts.splitn(most, ',') {
+            self.hosts.push(Host::read(host, scheme.kind).map_err(|reason| {
+                if may_be_login { reason } else { usual_mistake(host, scheme).unwrap_or(reason) }
+            })?);
+        }
+        Ok(())
+    }
+
+    fn read_parameters(&mut self, query: &'a str) -> Result<(), String> {
+        let mut follows_password = false;
+        for part in query.split('&').filter(|part| !part.is_empty()) {
+            let (name, encoded) = part.split_once('=').unwrap_or((part, ""));
+            let name = decoded(name)?;
+            // PHP's lists, as in `auth[]=USER&auth[]=PASSWORD`, have other meanings than the plain names.
+            let known = Meaning::of(&name).filter(|_| part.contains('=') && !name.ends_with("[]"));
+            let Some((name, meaning)) = known else {
+                return Err(match follows_password {
+                    true => format!(
+                        "an unknown parameter follows its password (write %26 for an & in it); {KNOWN}"
+                    ),
+                    false if is_name(&name, encoded) && !query.contains('@') => {
+                        format!("{name:?} is not one of its parameters; {KNOWN}")
+                    }
+                    false => format!("it has an unknown parameter; {KNOWN}"),
+                });
+            };
+            self.check_value(name, meaning, encoded)?;
+            let value = decoded(&encoded.replace('+', " "))?;
+            let settings = &mut self.settings;
+            match meaning {
+                Meaning::Sets(setting) => settings.set(setting, name, &value)?,
+                Meaning::Tls if value == "insecure" => {
+                    settings.set(Setting::Verification, "tls=insecure", "false")?;
+                }
+                Meaning::Tls if switch(&value).is_none() => {
+                    return Err(format!(
+                        "{name} must be true, false or insecure, which accepts any certificate"
+                    ));
+                }
+                Meaning::Tls => settings.set(Setting::Tls, name, &value)?,
+                Meaning::SkipsVerification => {
+                    let skips = switch(&value).ok_or_else(|| format!("{name} {SWITCH}"))?;
+                    settings.set(Setting::Verification, name, &(!skips).to_string())?;
+                }
+                Meaning::Host if matches!(self.scheme.kind, Kind::Sentinels | Kind::Cluster) => {
+                    self.hosts.push(Host::read(&value, self.scheme.kind)?);
+                }
+                Meaning::Host => {
+                    return Err(format!(
+                        "{name} names a second server; {AS_CLUSTER}; for sentinels, {AS_SENTINELS}"
+                    ));
+                }
+                Meaning::Tuning => {}
+                Meaning::Refused(instead) => {
+                    return Err(format!("redsync has no parameter {name}; {instead}"));
+                }
+            }
+            if meaning == Meaning::Sets(Setting::Password) {
+                self.encoded_password = Some(encoded);
+            }
+            follows_password |= matches!(meaning, Meaning::Sets(setting) if setting.is_password());
+        }
+        Ok(())
+    }
+
+    /// Refuses a value that seems to go on with something else: a second node or `ssl=true` must not get lost in it.
+    fn check_value(&self, name: &str, meaning: Meaning, encoded: &str) -> Result<(), String> {
+        let is_login = matches!(meaning, Meaning::Sets(setting) if setting.is_login());
+        let is_tuning = meaning == Meaning::Tuning;
+        let hides_tls = encoded.to_ascii_lowercase().split([';', ',', '?']).skip(1).any(|rest| {
+            self.scheme.kind != Kind::Socket
+                && ["ssl=", "tls="].iter().any(|name| rest.trim_start().starts_with(name))
+        });
+        let hides_password =
+            matches!(meaning, Meaning::Sets(Setting::PasswordFile | Setting::SentinelPasswordFile))
+                && has_password(encoded);
+        if encoded.contains('#')
+            && !matches!(meaning, Meaning::Sets(Setting::SentinelUser | Setting::SentinelPassword))
+        {
+            Err(HASH.to_owned())
+        } else if encoded.contains("://") && !is_login {
+            Err(SEVERAL_URLS.to_owned())
+        } else if hides_tls || hides_password || is_tuning && encoded.contains('=') {
+            Err(format!(
+                "the value of {name} seems to go on with another parameter; write & between parameters"
+            ))
+        } else if is_tuning && encoded.contains('@') && !self.is_clear {
+            Err("an @ follows its host; percent-encode a password that holds : / # ? or @".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// `is_of_lettuce` is true for `redis-sentinel://`, in which a number alone is a database and no primary's name.
+    fn read_path(&mut self, is_of_lettuce: bool) -> Result<(), String> {
+        let mut path = self.path.trim_matches('/');
+        match self.scheme.kind {
+            Kind::Socket => return Ok(()),
+            Kind::Sentinels => {
+                let is_named = is_of_lettuce || self.settings.value(Setting::Primary).is_some();
+                if !(path.is_empty() || is_named && is_number(path)) {
+                    let name;
+                    (name, path) = path.split_once('/').unwrap_or((path, ""));
+                    self.settings.set(Setting::Primary, "its path", &decoded(name)?)?;
+                }
+            }
+            Kind::Server | Kind::Cluster => {}
+        }
+        match path.parse::<u32>() {
+            _ if path.is_empty() => Ok(()),
+            Ok(_) => self.settings.set(Setting::Database, "its path", path),
+            Err(_) => {
+                Err("what follows the host is not a database number (percent-encode a password)".to_owned())
+            }
+        }
+    }
+
+    /// Reads what stands before the `@`. The parameters are known by now.
+    fn read_login(&mut self, login: &'a str) -> Result<(), String> {
+        let (user, password) = login.split_once(':').map_or((login, None), |(user, rest)| (user, Some(rest)));
+        let user = decoded(user)?;
+        // A word alone is a password for Lettuce and redis-cli, and a user for redis-py.
+        let is_user = password.is_some()
+            || ["", "default"].contains(&user.as_str())
+            || self.settings.source(&[Setting::Password, Setting::PasswordFile]).is_some()
+            || self.settings.value(Setting::User) == Some(&user);
+        if !is_user {
+            let (scheme, place) =
+                (self.scheme, if self.scheme.kind == Kind::Socket { "/PATH" } else { "HOST" });
+            return Err(format!(
+                "the word before its @ may be a password or a user; write {scheme}://:PASSWORD@{place}, or \
+                 {scheme}://USER:@{place} for a user without a password"
+            ));
+        }
+        self.settings.set(Setting::User, "the user before its @", &user)?;
+        if let Some(password) = password.filter(|password| !password.is_empty()) {
+            self.settings.set(Setting::Password, "the password before its @", &decoded(password)?)?;
+            self.encoded_password = Some(password);
+        }
+        Ok(())
+    }
+
+    /// Refuses settings that do not fit the scheme, or each other.
+    fn check(&self) -> Result<(), String> {
+        use Setting::*;
+        let Self { scheme, settings, .. } = self;
+        let of_tls = settings.source(&[Verification, NameCheck, Authorities, Certificate, Key]);
+        if scheme.kind == Kind::Socket && (scheme.has_tls || of_tls.is_some()) {
+            let name = of_tls.or(settings.source(&[Tls])).unwrap_or_default();
+            return Err(format!("a unix socket has no TLS; remove {name}"));
+        }
+        if let (Some(name), false) = (of_tls, scheme.has_tls) {
+            let mut secured = *scheme;
+            secured.has_tls = true;
+            return Err(format!("{name} is for TLS, which {scheme}:// does not use; write {secured}://"));
+        }
+        let is_verified = settings.switch(Verification) != Some(false);
+        if let Some(name) =
+            settings.source(&[NameCheck]).filter(|_| settings.switch(NameCheck) != Some(is_verified))
+        {
+            return Err(format!(
+                "redsync checks a certificate together with its name, or not at all; remove {name}, and write tls=insecure \
+                 for no check"
+            ));
+        }
+        if let (Some(name), Some(_), false) =
+            (settings.source(&[Verification]), settings.value(Authorities), is_verified)
+        {
+            return Err(format!("with {name}, no certificate is checked, so ca=FILE has no use"));
+        }
+        for pair in [[Password, PasswordFile], [SentinelPassword, SentinelPasswordFile]] {
+            if let [Some(password), Some(file)] = pair.map(|setting| settings.source(&[setting])) {
+                return Err(format!("{password} and {file} contradict each other; remove one"));
+            }
+        }
+        let of_sentinels = settings.source(&[Primary, SentinelUser, SentinelPassword, SentinelPasswordFile]);
+        match (scheme.kind, of_sentinels, settings.value(Primary)) {
+            (Kind::Sentinels, _, None | Some("")) => Err(format!("it names no primary: {AS_SENTINELS}")),
+            (Kind::Sentinels, _, Some(name)) if has_password(name) => Err(AS_URL.to_owned()),
+            (Kind::Sentinels, ..) => Ok(()),
+            (_, Some(name), _) => Err(format!("{name} is for sentinels; {AS_SENTINELS}")),
+            (Kind::Cluster, ..) if settings.value(Database).is_some_and(|number| number != "0") => {
+                Err("a cluster has no databases; write only hosts: redis+cluster://HOST,HOST".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A server that a URL names.
+pub(crate) struct Host {
+    /// A name or an IP address, without brackets.
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    written: String,
+}
+
+impl Host {
+    fn read(text: &str, kind: Kind) -> Result<Self, String> {
+        let written = text.strip_suffix(':').unwrap_or(text);
+        let (name, port) = match written.rsplit_once(':').filter(|_| !written.ends_with(']')) {
+            Some((name, port)) => (name, port.parse().ok().filter(|_| is_number(port))),
+            None => (written, Some(if kind == Kind::Sentinels { SENTINEL_PORT } else { DEFAULT_PORT })),
+        };
+        if name.is_empty() {
+            return Err("it names no host".to_owned());
+        }
+        let port = port.ok_or(
+            "its port is not a number from 0 to 65535 (percent-encode a password that holds : / # ? or @)",
+        )?;
+        let name = match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
+            Some(address) => address.parse::<Ipv6Addr>().ok().map(|address| address.to_string()),
+            None => Some(decoded(name)?).filter(|name| is_host_name(name)),
+        };
+        let name = name.ok_or_else(|| format!("its host is not the name of one; {AS_URL}"))?;
+        Ok(Self { name, port, written: written.to_owned() })
+    }
+}
+
+/// What follows a `#`.
+enum Fragment<'a> {
+    /// redis-rs: accept any certificate.
+    Insecure,
+    /// Lettuce: the name of the primary.
+    Primary(&'a str),
+}
+
+/// Splits off a fragment that has a meaning. Any other `#` may be a part of a password.
+fn without_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
+    let Some((rest, fragment)) = text.split_once('#') else { return (text, None) };
+    let address = rest.split('?').next().unwrap_or_default();
+    let path = address.split_once('/').map_or("", |(_, path)| path.trim_end_matches('/'));
+    match kind {
+        Kind::Sentinels if is_number(path) && is_host_name(fragment) => {
+            (rest, Some(Fragment::Primary(fragment)))
+        }
+        _ if fragment == "insecure" => (rest, Some(Fragment::Insecure)),
+        _ => (text, None),
+    }
+}
+
+/// Returns why `host` is none, if people often write that.
+fn usual_mistake(host: &str, scheme: Scheme) -> Option<String> {
+    if is_host(host) {
+        return None;
+    }
+    if host.contains('=') {
+        return Some(format!("options follow its host; {AS_URL}"));
+    }
+    if host.contains([',', ';']) || host.trim().contains(char::is_whitespace) {
+        return Some(
+            "it names several hosts; write a scheme before each: redis://HOST1,redis://HOST2".to_owned(),
+        );
+    }
+    let is_address = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    let bracketed = match host.rsplit_once(':') {
+        // Ports of servers have four digits at least.
+        Some((address, port)) if port.len() > 3 && port.parse::<u16>().is_ok() && is_address(address) => {
+            format!("[{address}]:{port}")
+        }
+        _ if is_address(host) => format!("[{host}]"),
+        _ => return None,
+    };
+    Some(format!("write an IPv6 address in brackets: {scheme}://{bracketed}"))
+}
+
+/// True if a message may quote `name`. A key in base64 also ends in `=`, but no value follows.
+fn is_name(name: &str, value: &str) -> bool {
+    (1..=40).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphabetic() || b"_-.[]".contains(&byte))
+        && !value.trim_start_matches('=').is_empty()
+}
+
+/// True for digits, and for no text.
+fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Tabs and line ends are no part of a URL (WHATWG URL Standard, "basic URL parser").
+fn decoded(text: &str) -> Result<String, String> {
+    let text = text.replace(['\t', '\n', '\r'], "");
+    let decoded = percent_decode_str(&text).decode_utf8();
+    decoded.map(Into::into).map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
+}
+
+const HASH: &str = "it holds a #; write %23 for one in a user, password or path";
+const SEVERAL_URLS: &str = "it holds more than one URL; name each node by itself";
+const AS_SOCKET: &str = "redis+unix:///run/redis.sock";
+const KNOWN: &str = "redsync takes db, user, password, password_file, protocol, failover, replicas, tls, ca, cert, key, \
+                     sentinel_user, sentinel_password and sentinel_password_file";
+
+const DEFAULT_PORT: u16 = 6379;
+const SENTINEL_PORT: u16 = 26379;
