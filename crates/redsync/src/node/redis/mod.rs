@@ -85,29 +85,39 @@ impl RedisNode {
     /// The node that `url` names. It connects at the first request, and again after the connection broke.
     ///
     /// * `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or the same with `valkey://`
-    /// * `rediss://…` or `valkeys://…`: with TLS. `?ca=FILE` trusts the authority in a PEM file instead of
-    ///   the system's authorities. `&cert=FILE&key=FILE` is a client certificate. `?tls=insecure` accepts any certificate, and the
-    ///   node warns of it after each connection. Needs the feature `tls`.
-    /// * `redis+unix:///PATH[?db=NUMBER&user=USER&password=PASSWORD]`
+    /// * `rediss://…` or `valkeys://…`: with TLS. Needs the feature `tls`.
+    /// * `redis+unix://[USER:PASSWORD@]/PATH[?db=NUMBER]`
     /// * `redis+cluster://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…`: a cluster, of which the client asks these members first.
     /// * `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…/NAME[/DATABASE]`: the primary that these sentinels watch under
     ///   NAME. The client asks them before each connection, and every second while it works. `rediss+sentinel://` uses TLS for
-    ///   sentinels and servers. `USER:PASSWORD` is the login to the servers, `?sentinel_user=USER&sentinel_password=PASSWORD` the one to
-    ///   the sentinels.
+    ///   sentinels and servers. `USER:PASSWORD` is the login to the servers.
     ///
-    /// `?replicas=N` makes a lease count only once N replicas have it. A failover then loses no lease, if N is the number of all
-    /// replicas.
+    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the default database 0.
+    /// Write `:PASSWORD@` for the default user, and `USER:@` for a user without a password. A word alone before the `@` is refused,
+    /// because clients disagree on what it means.
     ///
-    /// `?failover=on` says that another server may take over the address, as with a provider's primary endpoint. It is on for
-    /// sentinels; see [`Builder::max_expiry`](crate::Builder::max_expiry). `?failover=3s` also says how long a former primary may go on
-    /// granting locks. By default, the node reads this from the server's `min-replicas-max-lag`.
+    /// All schemes have the same parameters:
     ///
-    /// A connection string works too, as Azure and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`. It may end in
-    /// parameters of a URL, such as `failover=on`.
+    /// | parameter | meaning |
+    /// | --- | --- |
+    /// | `db=N`, `user=USER`, `password=PASSWORD` | The same as in the other parts of the URL. |
+    /// | `password_file=PATH` | The node reads the password from this file for each connection. |
+    /// | `protocol=2` | The node does not ask for RESP3. |
+    /// | `ca=FILE` | Trusts the authorities in this file instead of the system's, or the server's own self-signed certificate. |
+    /// | `cert=FILE&key=FILE` | A client certificate. |
+    /// | `tls=insecure` | Accepts any certificate. The node warns of it after each connection. |
+    /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | The login to the sentinels. |
+    /// | `replicas=N` | A lease counts only once N replicas have it. If these are all replicas, a failover loses no lease. |
+    /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
+    /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`. |
     ///
-    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the default database 0. A `ca=FILE`
-    /// may also hold the server's own self-signed certificate. The host must be one of the certificate's
-    /// names (subjectAltName).
+    /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and `redis-sentinel://HOST,HOST#NAME`, and their
+    /// tuning is ignored. So does a connection string, as Azure and StackExchange.Redis write it:
+    /// `HOST:6380,password=PASSWORD,ssl=True`. `docs/urls.md` in the repository lists all forms.
+    ///
+    /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel announces an IP address, the
+    /// certificate may name a host of the URL instead. The node reads the certificate files for each connection, and keeps their last
+    /// good content while they are unusable.
     ///
     /// If the URL names a user, the node checks that user's permissions before its first grant. Otherwise it
     /// might grant a lease that it may not release. The check costs one round trip for each prefix of lock
@@ -115,7 +125,7 @@ impl RedisNode {
     ///
     /// # Errors
     ///
-    /// [`InvalidUrl`] if the URL is not understood, or if a certificate file cannot be read.
+    /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file is unusable now.
     pub fn open(url: &str) -> Result<Self, InvalidUrl> {
         let url = &*crate::node::url::read(url)?;
         let pushes = Arc::<Pushes>::default();
