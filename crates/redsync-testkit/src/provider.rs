@@ -1,8 +1,10 @@
 //! Imitations of providers, proxies and compatible servers, after their documentation and their users' reports.
 
 use std::time::Duration;
+use std::{fs, thread};
 
 use crate::builder::{Mode, ServerBuilder};
+use crate::directory::ServerDirectory;
 use crate::front::{Front, Quirk};
 use crate::server::RedisServer;
 use crate::wait::wait_until;
@@ -20,6 +22,8 @@ pub enum Provider {
     ElastiCacheServerless,
     /// Azure Cache, for a user without the dangerous commands, of which INFO is one.
     AzureCache,
+    /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their certificate has only a name.
+    AzureCluster,
     /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an absurd uptime.
     RedisEnterprise,
     /// The same as a cluster of two primaries, without `CLUSTER MYID`.
@@ -56,6 +60,7 @@ impl Provider {
         Self::ElastiCacheCluster,
         Self::ElastiCacheServerless,
         Self::AzureCache,
+        Self::AzureCluster,
         Self::RedisEnterprise,
         Self::RedisEnterpriseCluster,
         Self::Upstash,
@@ -92,10 +97,11 @@ impl Provider {
                 Imitation::behind_one_front(named("~* &* +@all -@dangerous").start_many(1), &quirks)
                     .with_user()
             }
+            Self::AzureCluster => Imitation::cluster_with_tls(server),
             Self::Heroku => {
                 let server = server.password(PASSWORD).tls().start();
                 let url = format!("rediss://:{PASSWORD}@127.0.0.1:{}?tls=insecure", server.tls_port());
-                Imitation { url, fronts: Vec::new(), servers: vec![server] }
+                Imitation { url, fronts: Vec::new(), servers: vec![server], _certificates: None }
             }
             Self::Predixy | Self::Envoy | Self::Twemproxy => {
                 Imitation::behind_one_front(server.start_many(2), &quirks)
@@ -107,13 +113,35 @@ impl Provider {
         }
     }
 
+    /// Runs `test` on an imitation of each provider, all at the same time.
+    ///
+    /// # Panics
+    ///
+    /// If `test` panics. The message names all providers on which it did.
+    #[track_caller]
+    pub fn on_each(test: impl Fn(Self, &Imitation) + Sync) {
+        let failed: Vec<Self> = thread::scope(|scope| {
+            let start = |&provider: &Self| {
+                let (thread, test) = (thread::Builder::new().name(format!("{provider:?}")), &test);
+                let running = thread.spawn_scoped(scope, move || test(provider, &provider.start()));
+                (provider, running.unwrap_or_else(|error| panic!("cannot start a thread: {error}")))
+            };
+            let running: Vec<_> = Self::ALL.iter().map(start).collect();
+            running
+                .into_iter()
+                .filter_map(|(provider, thread)| thread.join().is_err().then_some(provider))
+                .collect()
+        });
+        assert!(failed.is_empty(), "the test fails on {failed:?}");
+    }
+
     /// The quirks of the provider's front.
     pub fn quirks(self) -> Vec<Quirk> {
         use Quirk::*;
         let no_config = Refuses("CONFIG", "ERR unknown command 'CONFIG', with args beginning with: ");
         match self {
-            Self::Redis | Self::AzureCache => Vec::new(),
-            Self::ElastiCache | Self::ElastiCacheCluster | Self::Heroku => vec![no_config],
+            Self::Redis | Self::AzureCache | Self::AzureCluster | Self::Heroku => Vec::new(),
+            Self::ElastiCache | Self::ElastiCacheCluster => vec![no_config],
             Self::ElastiCacheServerless => vec![
                 no_config,
                 InfoWithout("uptime_in_seconds"),
@@ -156,12 +184,13 @@ pub struct Imitation {
     url: String,
     fronts: Vec<Front>,
     servers: Vec<RedisServer>,
+    _certificates: Option<ServerDirectory>,
 }
 
 impl Imitation {
     fn behind_one_front(shards: Vec<RedisServer>, quirks: &[Quirk]) -> Self {
         let front = Front::before_shards(&shards, quirks);
-        Self { url: front.url(), fronts: vec![front], servers: shards }
+        Self { url: front.url(), fronts: vec![front], servers: shards, _certificates: None }
     }
 
     /// Starts two primaries, each of which announces its front as its address.
@@ -172,7 +201,35 @@ impl Imitation {
             server.command(&["CONFIG", "SET", "cluster-announce-port", &front.port().to_string()]);
         }
         form_cluster(&servers);
-        Self { url: format!("redis+cluster://{}?failover=off", fronts[0].address()), fronts, servers }
+        Self {
+            url: format!("redis+cluster://{}?failover=off", fronts[0].address()),
+            fronts,
+            servers,
+            _certificates: None,
+        }
+    }
+
+    /// Starts two primaries with one certificate, which names only `localhost`.
+    fn cluster_with_tls(member: ServerBuilder) -> Self {
+        let directory = ServerDirectory::create();
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
+        let made = made.unwrap_or_else(|error| panic!("cannot make a certificate: {error}"));
+        let write = |name, pem: String| {
+            let file = directory.path().join(name);
+            fs::write(&file, pem).unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
+            file.display().to_string()
+        };
+        let certificate = write("server.pem", made.cert.pem());
+        let key = write("server.key", made.signing_key.serialize_pem());
+        let member = member.tls().config("tls-cert-file", &certificate).config("tls-key-file", key);
+        let servers = member.mode(Mode::Cluster).start_many(2);
+        for server in &servers {
+            server.command(&["CONFIG", "SET", "cluster-announce-port", &server.tls_port().to_string()]);
+        }
+        form_cluster(&servers);
+        let url =
+            format!("rediss+cluster://localhost:{}?ca={certificate}&failover=off", servers[0].tls_port());
+        Self { url, fronts: Vec::new(), servers, _certificates: Some(directory) }
     }
 
     fn with_user(self) -> Self {
