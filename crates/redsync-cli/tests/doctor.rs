@@ -199,7 +199,7 @@ fn a_cluster_member_exits_with_78() {
     let member = sound().config("cluster-enabled", "yes").start();
     let machine = Machine::with_nodes([&member]);
     let error = "  error: it is a member of a cluster, and keeps only some of the locks\n    \
-                 fix: name one server that is in no cluster, or several that are independent of each other\n";
+                 fix: write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once\n";
     assert_eq!(doctor(&machine), (Some(78), format!("{}\n{error}no lock can be taken\n", member.url())));
     let (object, kinds) = in_json(&machine);
     assert_eq!(kinds, ["error cluster_member"]);

@@ -145,8 +145,8 @@ fn stage(command: &[String]) -> Stage {
         ("EVAL" | "EVALSHA", words) => match (keys(), words.saturating_sub(3 + keys())) {
             (1, 2) | (2, 4) => Stage::Acquire,
             (1 | 2, 5) => Stage::Extend,
-            (3, 8..) => Stage::Enter,
-            (3, 1) if word(6).parse::<u64>().is_ok() => Stage::Inspect,
+            (4, 8..) => Stage::Enter,
+            (4, 1) if word(7).parse::<u64>().is_ok() => Stage::Inspect,
             _ => Stage::Release,
         },
         _ => Stage::Other,
@@ -168,14 +168,15 @@ fn honest(stage: Stage, command: &[String], port: u16) -> Vec<u8> {
         },
         // Accepts the proposed value of the counter.
         Stage::Acquire if command.len() == 9 => format!(":{}\r\n", last(2)),
+        Stage::Acquire if command[0] == "SET" && last(1) != "GET" => "+OK\r\n".to_owned(),
         Stage::Acquire => "_\r\n".to_owned(),
         Stage::Extend if last(2) != "0" => format!(":-{}\r\n", last(2)),
         Stage::Extend | Stage::Release => ":1\r\n".to_owned(),
         // Grants the lease to the first waiter of the request.
         Stage::Enter => {
             let word = |at: usize| command.get(at).cloned().unwrap_or_default();
-            let mut reply = format!("*4\r\n{}:{}\r\n", text(&word(8)), word(9));
-            reply.push_str(&format!(":{}\r\n:-{}\r\n", word(10), word(12)));
+            let mut reply = format!("*4\r\n{}:{}\r\n", text(&word(9)), word(10));
+            reply.push_str(&format!(":{}\r\n:-{}\r\n", word(11), word(13)));
             reply
         }
         Stage::Inspect => "*4\r\n_\r\n:0\r\n:0\r\n:0\r\n".to_owned(),

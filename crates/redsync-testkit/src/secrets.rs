@@ -133,6 +133,7 @@ redis://:SECRET@127.0.0.1:1?password=other
 redis://:other@127.0.0.1:1?auth=SECRET
 redis://127.0.0.1:1?auth[]=ann&auth[]=SECRET
 redis://127.0.0.1:1?password=a&SECRET=b
+redis://127.0.0.1:1?password_file=SECRET
 redis://127.0.0.1:1?password=SECRET&password_file=/no/such
 redis://127.0.0.1:1?password_file=/no/such,password=SECRET
 redis://127.0.0.1:1?db=SECRET

@@ -20,6 +20,33 @@ use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 pub(crate) type Returned<T> = Result<T, NodeError>;
 
 impl Core {
+    /// True if a majority of the nodes has a connection for requests about the lock `name`.
+    pub(crate) fn is_connected(&self, name: Option<&LockName>) -> bool {
+        self.nodes.iter().filter(|node| node.connecting(name).is_some()).count() <= self.quorum.tolerated()
+    }
+
+    /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting in the background.
+    ///
+    /// Call this before a request, so that connecting counts neither against its deadline nor against the validity. Cancel safe.
+    pub(crate) async fn connect(&self, name: Option<&LockName>) {
+        if self.is_connected(name) {
+            return;
+        }
+        let mut connecting: Vec<_> = self.nodes.iter().filter_map(|node| node.connecting(name)).collect();
+        let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
+        poll_fn(|context| {
+            connecting.retain_mut(|node| match node.as_mut().poll(context) {
+                Poll::Ready(connected) => {
+                    missing = missing.saturating_sub(connected.is_ok().into());
+                    false
+                }
+                Poll::Pending => true,
+            });
+            if missing == 0 || connecting.len() < missing { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
     /// Prepares a request to the nodes with the indexes `voters`. Each may take `timeout` from now. Nothing is sent before the first
     /// answer is awaited.
     pub(crate) fn ask<T, F: Future<Output = Result<T, NodeFault>> + Send + 'static>(
@@ -52,10 +79,10 @@ impl Core {
 /// Asks `node` how long it has remembered its leases, if that `matters`.
 ///
 /// SAFETY RULE (protocol §10): call this after the answer that depends on it. A restart in between then only lowers the uptime.
-pub(crate) async fn uptime_if(matters: bool, node: &dyn Node, name: &LockName) -> Uptime {
+pub(crate) async fn uptime_if(matters: bool, node: &dyn Node, name: &LockName) -> Result<Uptime, NodeFault> {
     match matters {
-        true => node.uptime(name).await.unwrap_or(Uptime::Unknown),
-        false => Uptime::Unbroken,
+        true => node.uptime(name).await.map_err(NodeFault::perhaps_applied),
+        false => Ok(Uptime::Unbroken),
     }
 }
 

@@ -160,7 +160,7 @@ pub enum NodeError {
         /// How long until its vote counts. `None` if the node does not report its uptime.
         wait: Option<Duration>,
     },
-    /// The node did not answer in time. The time includes connecting.
+    /// The node did not answer in time.
     #[non_exhaustive]
     Timeout {
         /// The node.
@@ -262,6 +262,7 @@ impl NodeError {
     pub fn remedy(&self) -> Option<Remedy> {
         match self {
             Self::Failed { source, .. } => source.remedy(),
+            Self::Withheld { wait: None, .. } => Some(Remedy::Node),
             Self::Taken { .. } | Self::NotHeld { .. } | Self::Withheld { .. } | Self::Timeout { .. } => None,
         }
     }
@@ -391,7 +392,8 @@ impl fmt::Display for NodeError {
             ),
             Self::Withheld { node, wait: None } => write!(
                 f,
-                "{node} does not report its uptime, so it does not vote (permit INFO, or turn the restart guard off)"
+                "{node} does not report its uptime, so it does not vote; permit INFO, or pass --restart-guard off \
+                 (restart_guard(false)), which risks a second holder after a server has restarted"
             ),
             Self::Timeout { node, after } => write!(f, "{node} did not answer within {after:.0?}"),
             Self::Failed { node, source } => write!(f, "{node}: {source}"),

@@ -159,6 +159,12 @@ pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
     }
 }
 
+/// An open connection could not log in with the present credentials. It goes on with the former ones.
+#[cfg(feature = "redis")]
+pub(crate) fn login_not_renewed(node: &str, fault: &NodeFault) {
+    tracing::warn!(node, error = %fault, "new credentials do not work");
+}
+
 /// A node is no longer reachable.
 #[cfg(feature = "redis")]
 pub(crate) fn unreachable(node: &str, fault: &NodeFault) {

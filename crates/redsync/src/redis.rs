@@ -6,6 +6,7 @@
 
 pub use crate::node::redis::RedisNode;
 pub use crate::node::redis::client::{Client, Command, Messages, Reply};
+pub use crate::node::redis::connect::credentials::Credentials;
 pub use crate::node::redis::doctor::examine::Examination;
 pub use crate::node::redis::doctor::finding::{Finding, Severity};
 #[cfg(feature = "redis-rs")]

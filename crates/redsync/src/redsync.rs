@@ -12,6 +12,8 @@ use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
 use crate::leases::Core;
 use crate::node::identities::{Identities, Voter};
+#[cfg(feature = "redis")]
+use crate::node::redis::connect::credentials::{Credentials, CredentialsFn};
 use crate::node::{self, ClientId, IntoNodes, Node, NodeFault};
 use crate::protocol::{Expiry, OwnerLabel, Quorum};
 use crate::settings::Defaults;
@@ -70,7 +72,7 @@ impl Redsync {
     ///
     /// * [`Error::InvalidUrl`], or [`Error::InvalidOption`] if there are no URLs.
     /// * [`Error::DuplicateNode`] if two URLs name the same server.
-    /// * [`Error::NoQuorum`] if fewer than a majority of nodes answer within a second.
+    /// * [`Error::NoQuorum`] if fewer than a majority of nodes connect, and then answer within a second.
     ///
     /// # Cancel safety
     ///
@@ -108,6 +110,8 @@ impl Redsync {
             restart_guard: None,
             max_expiry: None,
             confirm_grants: false,
+            #[cfg(feature = "redis")]
+            credentials: None,
         }
     }
 
@@ -125,7 +129,7 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] if fewer than a majority answer within a second.
+    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] if fewer than a majority connect, and then answer within a second.
     ///
     /// # Cancel safety
     ///
@@ -134,6 +138,7 @@ impl Redsync {
         let began = self.core.attend_caller()?;
         let (core, majority) = (&self.core, self.core.quorum.majority());
         core.identities.iter().for_each(|identities| identities.suspend_unknown());
+        core.connect(None).await;
         let identify = |node: Arc<dyn Node>| async move { node.identity().await };
         let mut asked = core.ask(RequestKind::Look, core.everyone(), Self::LOOK, identify);
         let (mut known, mut errors, mut end) = (0, Vec::new(), None);
@@ -250,6 +255,8 @@ pub struct Builder {
     restart_guard: Option<bool>,
     max_expiry: Option<Duration>,
     confirm_grants: bool,
+    #[cfg(feature = "redis")]
+    credentials: Option<CredentialsFn>,
 }
 
 enum Listed {
@@ -279,6 +286,35 @@ impl Builder {
     /// Adds a node, or an array or `Vec` of nodes. Call it again for nodes of another type.
     pub fn nodes(mut self, nodes: impl IntoNodes) -> Self {
         self.nodes.extend(nodes.into_nodes().into_iter().map(Listed::Node));
+        self
+    }
+
+    /// The function that gives user and password for the servers of all [`urls`](Self::urls), in place of those in the URLs. It is for
+    /// passwords that rotate, and for access tokens of a cloud's identity service. Sentinels keep the login of the URL.
+    ///
+    /// `credentials` receives the node's name, as messages show it. The client calls it for each new connection, and once a second for each
+    /// open one, which logs in again when the result changes. So return a cached token until it is about to expire. If the function fails,
+    /// or the server refuses its result, the client goes on with the credentials that worked last.
+    ///
+    /// ```no_run
+    /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
+    /// # async fn example() -> Result<(), redsync::Error> {
+    /// use redsync::Redsync;
+    /// use redsync::redis::Credentials;
+    ///
+    /// let redsync = Redsync::builder()
+    ///     .urls(["redis://127.0.0.1"])
+    ///     .credentials(|_node| async { Ok(Credentials::new("billing", cached_token().await?)) })
+    ///     .connect()
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "redis")]
+    pub fn credentials<F>(mut self, credentials: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        self.credentials = Some(CredentialsFn::new(credentials));
         self
     }
 
@@ -344,6 +380,10 @@ impl Builder {
         let mut nodes: Vec<Arc<dyn Node>> = Vec::with_capacity(self.nodes.len());
         for listed in self.nodes {
             let node = match listed {
+                #[cfg(feature = "redis")]
+                Listed::Url(url) if self.credentials.is_some() && node::names_a_server(&url) => {
+                    Arc::new(node::redis::RedisNode::open_with(&url, self.credentials.as_ref())?)
+                }
                 Listed::Url(url) => node::open(&url, &self.clock)?,
                 Listed::Node(node) => node,
             };

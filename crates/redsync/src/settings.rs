@@ -23,7 +23,7 @@ pub(crate) struct Settings {
     pub(crate) is_shared: bool,
     /// Another lease, which each extension of the lock prolongs, too. Nothing depends on the answer.
     pub(crate) beside: Option<Claim>,
-    /// How long a waiter goes on while too few nodes answer.
+    /// How long a waiter without a limit goes on while too few nodes answer.
     pub(crate) outage: Duration,
     pub(crate) patience: Patience,
     pub(crate) way: Way,

@@ -1,7 +1,9 @@
-//! The mutex between this process's threads.
+//! The mutex between this process's threads, and futures that run at once.
 
+use std::future::poll_fn;
 pub(crate) use std::sync::MutexGuard;
 use std::sync::{self, PoisonError};
+use std::task::Poll;
 
 /// A mutex that stays usable after a panic, because guards must still be released while a thread unwinds.
 ///
@@ -22,4 +24,21 @@ impl<T> Mutex<T> {
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock().ok()
     }
+}
+
+/// Runs all futures at once. It polls them in the given order, so their first requests are sent in that order.
+pub(crate) async fn together<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
+    let mut running: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
+    poll_fn(|context| {
+        let mut is_done = true;
+        for (future, output) in running.iter_mut().filter(|(_, output)| output.is_none()) {
+            match future.as_mut().poll(context) {
+                Poll::Ready(ready) => *output = Some(ready),
+                Poll::Pending => is_done = false,
+            }
+        }
+        if is_done { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    running.into_iter().filter_map(|(_, output)| output).collect()
 }

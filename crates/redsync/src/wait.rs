@@ -29,8 +29,8 @@ use crate::protocol::{Instant, InvalidOption, RetryDelay};
 /// redsync and most other libraries do. A polling caller has no place in the queue. On a busy lock it may never succeed,
 /// because a release hands the lock to the next caller in the queue; see [`barging`](crate::Mutex::barging).
 ///
-/// Whatever the limit, `lock` gives up with [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for
-/// longer than the expiry. Only [`Wait::tries`] always makes all its tries.
+/// **While nodes are down.** A wait with a limit goes on until that limit. A wait without one gives up with
+/// [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for longer than the expiry.
 #[derive(Clone, Debug)]
 pub struct Wait {
     patience: Patience,
@@ -65,8 +65,10 @@ impl Wait {
         Self { patience: Patience::Unbounded, delay: None }
     }
 
-    /// Waits for `duration` at most; it must not be zero. Hung nodes do not prolong it. A plain [`Duration`] means the same.
-    /// Go's redsync: a context with a deadline.
+    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync: a context with a deadline.
+    ///
+    /// The first try always ends by itself, so that a short wait gets every lock that [`try_lock`](crate::Mutex::try_lock) gets. For a hard
+    /// deadline, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
         Self { patience: Patience::UpTo(duration), delay: None }
     }

@@ -146,14 +146,14 @@ async fn a_connection_that_closes_late_fails_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_connection_fails_its_pending_requests_at_once() {
+async fn a_try_on_a_closed_connection_goes_on_at_once_on_a_new_one() {
     let route = Route::open().await;
     route.proxy.slow_close(LATE_CLOSE);
     route.server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
 
     let (took, result) = try_patiently(&route.redsync).await;
 
-    result.expect_err("the server did not receive the request");
+    result.unwrap();
     assert!(took < LATE_CLOSE + REQUEST_DEADLINE, "{took:?}");
 }
 
@@ -224,11 +224,14 @@ async fn callers_of_a_silent_server_wait_one_request_deadline_at_most() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_without_a_first_connection_wait_one_request_deadline_at_most() {
+async fn callers_without_a_first_connection_wait_for_one_attempt_to_connect_at_most() {
     let route = Route::open().await;
     route.proxy.black_hole();
     let redsync = crate::support::over([route.proxy.url()]);
 
+    let (took, first) = crate::support::timed(redsync.mutex("name").try_lock()).await;
+
+    assert!(first.is_err() && took < Duration::from_secs(3) + 2 * REQUEST_DEADLINE, "{took:?}");
     assert_callers_wait_one_answer_at_most(&redsync).await;
 }
 

@@ -25,14 +25,14 @@ async fn tcp_works() {
     let server = RedisServer::start();
     lock_through(&server.url()).await.unwrap();
     lock_through(&server.url().replace("redis://", "valkey://")).await.unwrap();
-    assert_eq!(server.command_count("set"), 2);
+    assert_eq!(server.command_count("del"), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_unix_socket_works() {
     let server = RedisServer::builder().unix_socket_only().start();
     lock_through(&server.unix_url()).await.unwrap();
-    assert_eq!(server.command_count("set"), 1);
+    assert_eq!(server.command_count("del"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,14 +45,14 @@ async fn a_unix_socket_with_a_password_works() {
 async fn tls_works() {
     let server = RedisServer::builder().tls().start();
     lock_through(&server.tls_url()).await.unwrap();
-    assert_eq!(server.command_count("set"), 1);
+    assert_eq!(server.command_count("del"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_works() {
     let server = RedisServer::builder().tls_mutual().password("secret").start();
     lock_through(&server.tls_url()).await.unwrap();
-    assert_eq!(server.command_count("set"), 1);
+    assert_eq!(server.command_count("del"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -273,10 +273,10 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    server.pause();
     for (expiry, share) in [(1, 50), (4, 200), (3600, 2000)] {
+        let server = RedisServer::start();
+        let redsync = connect_to(&server).await;
+        server.pause();
         let mutex = redsync.mutex("name").expiry(Duration::from_secs(expiry)).wait(Wait::tries(1));
 
         let (took, locked) = timed(mutex.lock()).await;

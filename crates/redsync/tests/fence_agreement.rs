@@ -80,10 +80,10 @@ async fn nodes_that_cannot_agree() -> [Scripted; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_cannot_agree_do_not_extend_the_wait_limit() {
-    // At this expiry, each node may take 2 s to answer.
-    let mutex = |nodes: &[Scripted]| over(nodes).mutex("name").expiry(Duration::from_secs(60)).fenced();
-    let (ends, most) = (Duration::from_millis(300), Duration::from_millis(1_500));
+async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
+    // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on for 8 s.
+    let mutex = |nodes: &[Scripted]| over(nodes).mutex("name").fenced();
+    let (ends, most) = (Duration::from_millis(300), Duration::from_millis(2_500));
 
     for polling in [true, false] {
         let nodes = nodes_that_cannot_agree().await;

@@ -120,6 +120,8 @@ async fn options_can_be_reused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_with_three_tries_sends_three_requests() {
     let (server, redsync) = blocked_server().await;
+    // The first request of a connection also proves `SET NX GET`.
+    redsync.mutex("name").try_lock().await.unwrap();
     let before = server.command_count("set");
 
     let mutex = redsync.mutex("name").wait(Wait::tries(3).retry_delay(Duration::from_millis(1)));
@@ -227,14 +229,14 @@ async fn a_long_delay_does_not_prolong_the_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hung_nodes_do_not_prolong_the_wait() {
+async fn hung_nodes_prolong_a_wait_only_to_the_length_of_a_try() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     servers[0].pause();
     servers[1].pause();
-    let most = Duration::from_millis(300);
+    let most = Duration::from_millis(2_500);
 
-    // At this expiry, each node may take 2 s to answer.
+    // At this expiry, each node may take 2 s to answer. The limit cuts the second request short.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(3600));
     for mutex in both_ways(&mutex, Wait::up_to(most), PAUSE) {
         let (took, locked) = timed(mutex.lock()).await;

@@ -60,7 +60,10 @@ async fn a_user_without_the_right_to_run_scripts_gets_no_lock() {
 
     let error = redsync.mutex("name").lock().await.unwrap_err();
 
-    assert_contains(&refusal(&error), &["user ann lacks a permission", "NOPERM", "ACL SETUSER ann +evalsha"]);
+    assert_contains(
+        &refusal(&error),
+        &["user ann lacks permissions", "NOPERM", "ACL SETUSER ann +eval +evalsha"],
+    );
     assert_eq!(server.get("name"), None, "the client must not take a lock that it cannot release");
 }
 

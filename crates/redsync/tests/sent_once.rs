@@ -23,15 +23,17 @@ async fn the_client_does_not_repeat_a_set_whose_reply_was_lost() {
     let route = Route::open().await;
     let mutex = route.redsync.mutex("name");
     route.proxy.drop_replies();
-    let locking = tokio::spawn(async move { mutex.try_lock().await.map(drop) });
-    wait_until("the SET is applied", DEADLINE, || route.server.command_count("set") == 1);
+    let locking = tokio::spawn(async move { mutex.try_lock().await });
+    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
+    let first = route.server.get("name").unwrap();
 
     route.proxy.pass();
     route.proxy.reset();
 
-    locking.await.unwrap().expect_err("the client cannot know that the server granted");
-    settle(&route.redsync).await;
-    assert_eq!(route.server.command_count("set"), 1);
+    // The client cannot know that the server has granted. It releases that token, and tries with a new one.
+    let guard = locking.await.unwrap().unwrap().expect("its own first token is not in the way");
+    assert_ne!(guard.token().as_str(), first);
+    assert_eq!(route.server.get("name").as_deref(), Some(guard.token().as_str()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +84,8 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
     guard.await.expect("the server answers again").unlock().await.unwrap();
 
     settle(&route.redsync).await;
-    assert_eq!(route.server.command_count("set"), 1, "only the SET of the second lock");
+    // The first request of a connection also proves `SET NX GET`.
+    assert_eq!(route.server.command_count("set"), 2, "only those of the second lock");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +139,7 @@ async fn the_client_releases_a_lock_cancelled_while_replies_are_dropped() {
         let mutex = one_minute(&route.redsync);
         async move { mutex.lock().await.map(drop) }
     });
-    wait_until("the SET is applied", DEADLINE, || route.server.command_count("set") == 1);
+    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
 
     locking.abort();
 
@@ -151,7 +154,7 @@ async fn the_client_releases_a_lock_cancelled_before_its_connection_broke() {
         let mutex = one_minute(&route.redsync);
         async move { mutex.lock().await.map(drop) }
     });
-    wait_until("the SET is applied", DEADLINE, || route.server.command_count("set") == 1);
+    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
 
     // From here on, the old connection carries nothing. Only a later request can release the lease.
     route.proxy.refuse();

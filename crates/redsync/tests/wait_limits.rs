@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{DEADLINE, connect, over};
 use redsync::clock::{Clock, SystemClock};
-use redsync::{Error, ErrorKind, Wait};
+use redsync::{ErrorKind, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 
 /// The round trip time to each node.
@@ -65,31 +65,15 @@ async fn a_wait_that_ends_during_a_fence_agreement_returns_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wait_shorter_than_a_round_trip_blames_no_healthy_node() {
+async fn a_wait_shorter_than_a_round_trip_gets_a_free_lock() {
     let servers = servers(3);
     let proxies: Vec<Proxy> = servers.iter().map(Proxy::before).collect();
     let far = over(proxies.iter().map(Proxy::url));
-    // The client has seen these nodes answer.
-    far.mutex("name").fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
+    far.check_nodes().await.unwrap();
     proxies.iter().for_each(|proxy| proxy.delay(2 * ROUND_TRIP));
-    for mutex in
-        crate::support::both_ways(&far.mutex("name"), Wait::up_to(ROUND_TRIP), Duration::from_millis(1))
-    {
-        let fenced = mutex.clone().fenced();
-        assert_blames_no_node(async || mutex.lock().await.map(drop)).await;
-        assert_blames_no_node(async || fenced.lock().await.map(drop)).await;
+    let mutex = far.mutex("name").fail_fast(false).timeout_factor(0.25);
+    for mutex in crate::support::both_ways(&mutex, Wait::up_to(ROUND_TRIP), Duration::from_millis(1)) {
+        mutex.lock().await.unwrap().unlock().await.unwrap();
+        mutex.fenced().lock().await.unwrap().unlock().await.unwrap();
     }
-}
-
-/// Fails unless one of several calls ends as taken and names no node. A caller that stalls finds the nodes'
-/// answers, or finds them silent for too long.
-async fn assert_blames_no_node(lock: impl AsyncFn() -> Result<(), Error>) {
-    let mut ends = Vec::new();
-    for _ in 0..10 {
-        match lock().await {
-            Err(error) if error.kind() == ErrorKind::Taken && error.nodes().is_empty() => return,
-            end => ends.push(end),
-        }
-    }
-    panic!("{ends:?}");
 }

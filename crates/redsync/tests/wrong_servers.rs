@@ -220,7 +220,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
     let members: Vec<RedisServer> =
         (0..3).map(|_| RedisServer::builder().config("cluster-enabled", "yes").start()).collect();
     let alone = refused_before_deadline(&over([members[0].url()])).await;
-    assert_contains(&alone.to_string(), &["member of a cluster", "CLUSTERDOWN", "independent of each other"]);
+    assert_contains(&alone.to_string(), &["member of a cluster", "CLUSTERDOWN", "redis+cluster://"]);
     assert_eq!(alone.remedy(), None, "a cluster may be down for a short time");
 
     for (at, member) in members.iter().enumerate() {
@@ -243,7 +243,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
     let urls = members.iter().map(RedisServer::url);
     let redsync = Redsync::builder().urls(urls).build().unwrap();
     let error = refused(&redsync).await;
-    assert_contains(&error.to_string(), &["member of a cluster", "MOVED", "independent of each other"]);
+    assert_contains(&error.to_string(), &["member of a cluster", "MOVED", "redis+cluster://"]);
     assert!(!error.to_string().contains("cannot vote yet"), "{error}");
     assert_eq!(error.remedy(), Some(Remedy::Node));
 }

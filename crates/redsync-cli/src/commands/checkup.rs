@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use redsync::node::{Expiry, Node, SqliteNode};
 use redsync::redis::{Examination, Finding, RedisNode, Severity};
-use redsync::{Builder, Error, NodeError, Redsync, Remedy};
+use redsync::{Error, NodeError, Redsync, Remedy};
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
@@ -59,7 +59,12 @@ impl Target {
         }
     }
 
-    /// Asks the node for at most [`LIMIT`].
+    /// True if another server may take this node's place.
+    pub(crate) fn may_fail_over(&self) -> bool {
+        matches!(self, Self::Server(node) if node.may_fail_over())
+    }
+
+    /// Connects, and asks the node for at most [`LIMIT`].
     pub(crate) async fn check(
         self,
         expiry: Expiry,
@@ -68,9 +73,14 @@ impl Target {
     ) -> Checkup {
         match self {
             Self::Server(node) => {
-                let usual = || Expiry::new(Builder::DEFAULT_MAX_EXPIRY).ok().filter(|_| node.may_fail_over());
-                let examined = node.examine(expiry, max_expiry.or_else(usual), restart_guard);
-                let examined = tokio::time::timeout(LIMIT, examined).await;
+                // Connecting has a time-out of its own.
+                if let Some(connecting) = node.connecting(None)
+                    && let Err(fault) = connecting.await
+                {
+                    return Checkup::failed(node.to_string(), fault.into());
+                }
+                let examined =
+                    tokio::time::timeout(LIMIT, node.examine(expiry, max_expiry, restart_guard)).await;
                 match examined {
                     Ok(Ok(examination)) => Checkup::of_server(node.to_string(), examination),
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
@@ -104,8 +114,8 @@ async fn take_a_lock(redsync: &Redsync) -> Result<(), Error> {
     }
 }
 
-/// Longer than connecting may take, because the error then says why it failed.
-const LIMIT: Duration = Duration::from_secs(4);
+/// An examination takes some 15 round trips, and a request may take 400 ms by default.
+const LIMIT: Duration = Duration::from_secs(6);
 
 /// What is known about a node.
 pub(crate) struct Checkup {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
-use redsync::{Error, LockOptions, Remedy};
+use redsync::{Builder, Error, LockOptions, Remedy};
 use redsync_proto::Quorum;
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
@@ -23,10 +23,13 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     let named = nodes::nodes(given)?;
     let source = if let Nodes::Urls(_, source) = &named { Some(source.to_string()) } else { None };
     let targets = Target::all(&named, report)?;
-    let restart_guard = nodes::restart_guard(given)?.unwrap_or(targets.len() > 1);
+    // The same defaults as for a lock.
+    let may_fail_over = targets.iter().any(Target::may_fail_over);
+    let restart_guard = nodes::restart_guard(given)?.unwrap_or(targets.len() > 1 || may_fail_over);
     // The expiry of the next client is unknown. Assumes the default.
     let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
-    let max_expiry = nodes::max_expiry(given)?.map(Expiry::new).transpose().map_err(Error::from)?;
+    let max_expiry = nodes::max_expiry(given)?.or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
+    let max_expiry = max_expiry.map(Expiry::new).transpose().map_err(Error::from)?;
     let check = |(number, target): (usize, Target)| async move {
         (number, target.check(expiry, max_expiry, restart_guard).await)
     };

@@ -36,6 +36,7 @@ impl LeaseSet {
         fence: Option<Fence>,
     ) -> Result<(), Error> {
         self.core.attend_caller()?;
+        self.core.connect(Some(&self.config.claim.name)).await;
         let sent = self.core.clock.now();
         self.presume(pending_expiry);
         let Some(fence) = fence else {
@@ -67,9 +68,12 @@ impl LeaseSet {
         let (mut votes, mut withheld) = (0, Vec::new());
         for (_, node) in self.core.nodes.iter().enumerate().filter(|(index, _)| self.is_granted_on(*index)) {
             let uptime = uptime_if(node.may_fail_over(), &**node, &self.config.claim.name).await;
-            match quarantine.vote(uptime, self.core.clock.now().saturating_since(sent)) {
-                Ok(()) => votes += 1,
-                Err(Withheld { wait }) => withheld.push(NodeError::Withheld { node: node.to_string(), wait }),
+            match uptime.map(|uptime| quarantine.vote(uptime, self.core.clock.now().saturating_since(sent))) {
+                Ok(Ok(())) => votes += 1,
+                Ok(Err(Withheld { wait })) => {
+                    withheld.push(NodeError::Withheld { node: node.to_string(), wait })
+                }
+                Err(source) => withheld.push(NodeError::Failed { node: node.to_string(), source }),
             }
         }
         match withheld.is_empty() || votes >= self.core.quorum.majority() {

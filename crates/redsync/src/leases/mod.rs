@@ -26,7 +26,7 @@ use std::time::Duration;
 pub(crate) use self::release::Closing;
 use self::signals::Signals;
 use crate::background::{Deadline, Keeper, Leaving, TaskTracker, Tickets};
-use crate::clock::Clock;
+use crate::clock::{Clock, until};
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::lock::caller::Caller;
@@ -184,6 +184,15 @@ impl LeaseSet {
         Error::ValidityExhausted {
             name: self.name(),
             took: self.core.clock.now().saturating_since(self.drawn),
+        }
+    }
+
+    /// Waits for new connections before a caller's request about a held lock, if too few are open.
+    pub(crate) async fn reconnect(&self) {
+        let name = Some(&self.config.claim.name);
+        if !self.core.is_connected(name) && self.core.attend_caller().is_ok() {
+            // Boxed, to keep the future small.
+            Box::pin(until(&*self.core.clock, self.valid_until(), self.core.connect(name))).await;
         }
     }
 

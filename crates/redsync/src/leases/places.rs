@@ -62,7 +62,9 @@ impl LeaseSet {
     fn is_to_be_confirmed(&self, index: usize, grant: &Grant, now: Instant) -> bool {
         let core = &self.core;
         let time = || Fence::from(core.tickets.time(&core.clock, now));
-        self.confirms_grants_of(index) || grant.fence.is_some_and(|fence| fence.is_far_ahead_of(time()))
+        grant.needs_confirming
+            || self.confirms_grants_of(index)
+            || grant.fence.is_some_and(|fence| fence.is_far_ahead_of(time()))
     }
 
     pub(super) fn confirms_grants_of(&self, index: usize) -> bool {

@@ -1,5 +1,6 @@
 //! One acquisition, from its first byte to the verdict, with its undo.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,28 +10,46 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::leases::{Core, LeaseSet, RequestNumber};
 use crate::lock::guard::Guard;
-use crate::node::{Acquired, Uptime};
+use crate::node::{Acquired, FaultKind, Uptime};
 use crate::protocol::course::{Course, Setback, Step};
-use crate::protocol::{Instant, Verdict};
-use crate::settings::AttemptConfig;
+use crate::protocol::{Instant, Ticket, Verdict};
+use crate::settings::{AttemptConfig, Settings};
 
-/// Tries once to acquire the lock, until `end`.
+/// Tries once to acquire the lock, until `end`. `ticket` proposes the fence.
+///
+/// Connecting does not use up the try, and neither does a connection that turns out to be dead.
 pub(crate) async fn attempt(
     core: &Arc<Core>,
-    config: AttemptConfig,
+    settings: &Arc<Settings>,
+    ticket: impl Fn() -> Ticket,
     end: Option<Instant>,
 ) -> Result<Guard, Error> {
     core.attend_caller()?;
-    if let Some(sent) = core.leaving.sent(&config.claim.name) {
-        let limit = core.clock.now() + config.timing.timeout.min(core.time_until(end) / 2);
+    let mut may_be_stale = core.is_connected(Some(&settings.name));
+    if !may_be_stale {
+        Box::pin(until(&*core.clock, end, core.connect(Some(&settings.name)))).await;
+    }
+    loop {
+        let config = settings.config(core.clock.wall_micros(), &ticket)?;
+        wait_for_releases(core, settings, end).await;
+        let mut attempt = Attempt::begin(core, config, false, end)?;
+        attempt.ask().await;
+        if take(&mut may_be_stale) && attempt.has_reconnected().await {
+            continue;
+        }
+        let step = attempt.step();
+        return attempt.finish(step).await.map_err(|(error, _)| error);
+    }
+}
+
+/// Waits until the background has sent this client's releases of the lock. Otherwise the lock would look taken.
+pub(crate) async fn wait_for_releases(core: &Core, settings: &Settings, end: Option<Instant>) {
+    if let Some(sent) = core.leaving.sent(&settings.name) {
+        let limit = core.clock.now() + settings.timeout().min(core.time_until(end) / 2);
         if until(&*core.clock, Some(limit), sent).await.is_none() {
-            core.leaving.forget(&config.claim.name);
+            core.leaving.forget(&settings.name);
         }
     }
-    let mut attempt = Attempt::begin(core, config, false, end)?;
-    attempt.ask().await;
-    let step = attempt.step();
-    attempt.finish(step).await.map_err(|(error, _)| error)
 }
 
 /// One token on its way to the lock. It takes the steps that its [`Course`] names.
@@ -69,6 +88,25 @@ impl Attempt {
     /// Asks every node for the lease.
     pub(crate) async fn ask(&mut self) {
         self.result = Some(ask(self.leases(), self.time_left()).await);
+    }
+
+    /// True if the request has missed the quorum because connections were dead, and new ones are open now. The caller may then drop
+    /// this attempt, and try again with a new token.
+    pub(crate) async fn has_reconnected(&self) -> bool {
+        let Some(Err(Error::NoQuorum { name, nodes, .. })) = &self.result else { return false };
+        let (core, name) = (&self.leases().core, name.as_ref());
+        let has_broken = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.kind() == FaultKind::Disconnected);
+        if core.is_connected(name) {
+            // Another caller has been faster.
+            return nodes.iter().any(has_broken);
+        }
+        Box::pin(until(&*core.clock, self.end, core.connect(name))).await;
+        core.is_connected(name)
+    }
+
+    /// Lets the attempt end at `end`.
+    pub(crate) const fn limit(&mut self, end: Option<Instant>) {
+        self.end = end;
     }
 
     pub(crate) fn step(&mut self) -> Step {
@@ -132,7 +170,7 @@ async fn ask(leases: &Arc<LeaseSet>, at_most: Duration) -> Result<(), Error> {
         async move {
             let acquired = node.acquire(&leases.config.claim).await?;
             let is_asked = matches!(acquired, Acquired::Granted(_)) && leases.config.settings.restart_guard;
-            Ok((acquired, uptime_if(is_asked, &*node, &leases.config.claim.name).await))
+            Ok((acquired, uptime_if(is_asked, &*node, &leases.config.claim.name).await?))
         }
     });
     let shared = Arc::clone(leases);

@@ -248,6 +248,7 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The guard then counts on the earlier of the old and the new end.
     pub async fn extend(&self) -> Result<(), Error> {
+        self.leases.reconnect().await;
         self.leases.extend(self.leases.config.timing.expiry).await
     }
 
@@ -264,6 +265,7 @@ impl<F> Guard<F> {
     ///
     /// As [`extend`](Guard::extend).
     pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
+        self.leases.reconnect().await;
         self.leases.extend(Expiry::new(expiry)?).await
     }
 
@@ -285,6 +287,7 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The release goes on in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
+        self.leases.reconnect().await;
         if self.leases.config.options().hold_at_least.is_some() {
             self.leases.core.attend_caller()?;
             if let Some(closing) = self.leases.begin_closing() {

@@ -198,7 +198,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// # Errors
     ///
     /// * [`Error::Taken`] if the limit is over and other clients have the lock.
-    /// * [`Error::NoQuorum`] if no majority of nodes answers for longer than the expiry or before the limit. It comes at once if
+    /// * [`Error::NoQuorum`] if no majority of nodes answers before the limit, or without one for longer than the expiry. It comes at once if
     ///   waiting does not help, as with a wrong password; see [`Error::remedy`].
     /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease is over when it arrives.
     /// * [`Error::InvalidOption`] for a wrong option or name. No node is asked.
@@ -329,6 +329,8 @@ impl<F: MaybeFence> Mutex<F> {
         let settings = self.settings_for(lease)?;
         let leases =
             LeaseSet::new(Arc::clone(&self.redsync.core), settings.config_for(lease.token().clone(), None));
+        self.redsync.core.attend_caller()?;
+        self.redsync.core.connect(Some(lease.name())).await;
         leases.presume(lease.pending_expiry());
         let released = leases.release().await;
         events::released(lease.name(), released.as_ref());

@@ -20,8 +20,7 @@ pub(crate) async fn try_once(
     end: Option<Instant>,
 ) -> Result<Guard, Error> {
     let ticket = || core.tickets.draw(&core.clock, core.clock.now());
-    let config = settings.config(core.clock.wall_micros(), ticket)?;
-    attempt(core, config, end).await
+    attempt(core, settings, ticket, end).await
 }
 
 /// Tries to acquire the lock until it succeeds, until `end`, or until the tries that `settings` allow are over. Pauses for
@@ -43,7 +42,8 @@ pub(crate) async fn poll(
         counted = counted.saturating_add(1);
         *tries = tries.saturating_add(1);
         let begun = core.clock.now();
-        let error = match try_once(core, settings, end).await {
+        // The limit does not cut the first try short.
+        let error = match try_once(core, settings, end.filter(|_| *tries > 1)).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
@@ -66,8 +66,7 @@ pub(crate) async fn poll(
             verdict = Some(error);
         } else if matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::ValidityExhausted) {
             let since = *unreachable_since.get_or_insert(begun);
-            let is_bound_by_tries = matches!(settings.patience, Patience::Tries(_));
-            if !is_bound_by_tries && now.saturating_since(since) > settings.expiry() {
+            if settings.patience == Patience::Unbounded && now.saturating_since(since) > settings.expiry() {
                 return Err(error);
             }
             // A try that the deadline cut short says less than an earlier one.

@@ -7,7 +7,7 @@ use crate::background::Waiters;
 use crate::clock::until;
 use crate::error::Error;
 use crate::events;
-use crate::lock::attempt::{Attempt, Failed};
+use crate::lock::attempt::{Attempt, Failed, wait_for_releases};
 use crate::lock::caller::Caller;
 use crate::lock::guard::Guard;
 use crate::protocol::course::{Setbacks, Step};
@@ -27,6 +27,12 @@ pub(crate) async fn wait_in_queue(
     tries: &mut u32,
 ) -> Result<Guard, Error> {
     let (core, has_asked) = (&waiters.core, ticket.is_some());
+    // The first request is a try, which the limit does not cut short. So a short wait is never worse than a try.
+    let mut is_try = !has_asked;
+    let mut may_be_stale = is_try && core.is_connected(Some(&settings.name));
+    if is_try && !may_be_stale {
+        Box::pin(core.connect(Some(&settings.name))).await;
+    }
     let ticket = ticket.unwrap_or_else(|| core.tickets.draw(&core.clock, began));
     let mut wait =
         QueuedCall { waiters, settings, ticket, began, end, setbacks: Setbacks::default(), has_told: false };
@@ -38,14 +44,25 @@ pub(crate) async fn wait_in_queue(
             true => wait.ticket,
             false => core.tickets.draw(&core.clock, core.attend_caller()?).max(wait.ticket),
         };
-        let mut attempt =
-            Attempt::begin(core, settings.config(core.clock.wall_micros(), || proposed)?, true, end)?;
+        let mut attempt = Attempt::begin(
+            core,
+            settings.config(core.clock.wall_micros(), || proposed)?,
+            true,
+            end.filter(|_| !is_try),
+        )?;
         if proposed != wait.ticket {
             attempt.leases().propose(proposed);
         }
-        if !has_asked && !waiters.is_contended(&settings.name, || core.clock.now()) {
+        let has_time = || !is_try || core.time_until(end) > settings.timeout();
+        if !has_asked && !(waiters.is_contended(&settings.name, || core.clock.now()) && has_time()) {
             attempt.ask().await;
+            if std::mem::take(&mut may_be_stale) && attempt.has_reconnected().await {
+                drop(attempt);
+                Box::pin(wait_for_releases(core, settings, None)).await;
+                continue;
+            }
         }
+        (is_try, may_be_stale) = (false, false);
         let finished = match attempt.step() {
             // Boxed, to keep the future small for callers that find the lock free.
             Step::Enter => Box::pin(wait.in_queue(attempt)).await,
@@ -78,6 +95,7 @@ struct QueuedCall<'a> {
 
 impl QueuedCall<'_> {
     async fn in_queue(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
+        attempt.limit(self.end);
         let step = match self.wait_for_step(&mut attempt).await {
             Ok(step) => step,
             // The background releases what it can.

@@ -24,6 +24,7 @@ impl Redsync {
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let name = LockName::new(name)?;
         self.core.attend_caller()?;
+        self.core.connect(Some(&name)).await;
         let answers = self
             .ask_all(move |node| {
                 let name = name.clone();
@@ -59,6 +60,7 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
         self.core.attend_caller()?;
+        self.core.connect(None).await;
         let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
         let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
             let named = move |warning| HealthWarning { node: node.to_string(), warning };

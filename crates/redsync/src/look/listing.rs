@@ -97,6 +97,7 @@ impl Redsync {
         self.core.attend_caller()?;
         // Dropped, it ends the passes.
         let mut passes = JoinSet::new();
+        self.core.connect(None).await;
         for (index, node) in self.core.nodes.iter().enumerate() {
             let (node, clock, search) = (node.clone(), self.core.clock.clone(), search.clone());
             passes.spawn(async move { (index, pass(&*node, &*clock, &search).await) });

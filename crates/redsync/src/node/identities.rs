@@ -150,6 +150,10 @@ impl Node for Voter {
         self.node.identity()
     }
 
+    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
+        self.node.connecting(name)
+    }
+
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         self.node.uptime(name)
     }

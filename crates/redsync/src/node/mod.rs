@@ -58,6 +58,13 @@ pub(crate) use crate::protocol::{Holder, TimeLeft, show_owner};
 
 use crate::protocol::{LockName, Token};
 
+/// True if `url` is that of a Redis or Valkey.
+#[cfg(feature = "redis")]
+pub(crate) fn names_a_server(url: &str) -> bool {
+    let is_server = |scheme: &str| scheme::Scheme::of(&scheme.to_ascii_lowercase()).is_some();
+    url::read(url).is_ok_and(|url| scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
+}
+
 /// A node's answer to one request.
 ///
 /// A caller may drop it at any time. That does not cancel the request: the node may still apply it, so the
@@ -66,7 +73,7 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 
 /// One independent store that grants leases.
 ///
-/// All methods but [`may_fail_over`](Node::may_fail_over) are required. These rules hold for all requests:
+/// All methods but [`connecting`](Node::connecting) and [`may_fail_over`](Node::may_fail_over) are required. These rules hold for all requests:
 ///
 /// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`] says
 ///   whether the node may have applied the request.
@@ -90,8 +97,17 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// [`Display`](fmt::Display) names the node in messages, without a password.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that is listed
-    /// twice would vote twice. Redis: the server's run id.
+    /// twice would vote twice. Redis: the server's run id, or without one its address.
     fn identity(&self) -> Answer<'_, String>;
+
+    /// Returns the work of connecting, if the node has no open connection for requests about the lock `name`. Default: `None`.
+    ///
+    /// The client waits for it before a request's deadline begins, unless a majority of the other nodes is connected. So it must
+    /// have a time-out of its own. If it fails, the client sends the request nevertheless.
+    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
+        let _ = name;
+        None
+    }
 
     /// Returns for how long the node has certainly remembered every lease that it granted of this lock.
     ///

@@ -42,15 +42,14 @@ impl Call {
         Ok(Self { core, waiters: Arc::clone(waiters), caller, began, end, ticket, is_complete })
     }
 
-    /// Asks for one lock, without waiting.
+    /// Asks for one lock, without waiting. The limit of the call does not cut this try short.
     pub(crate) async fn ask(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
-        let config = settings.config(self.core.clock.wall_micros(), || self.ticket)?;
-        attempt(&self.core, config, self.end).await
+        attempt(&self.core, settings, || self.ticket, None).await
     }
 
-    /// True if callers of this process wait for the lock, so that asking for it is in vain.
+    /// True if callers of this process wait for the lock, so that asking for it is in vain. False if there is hardly time to wait.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
-        self.waiters.is_contended(&settings.name, || self.began)
+        self.waiters.is_contended(&settings.name, || self.began) && self.time_left() > settings.timeout()
     }
 
     /// Makes the locks the caller's, and renews them together.

@@ -17,6 +17,7 @@ use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, unless_lost};
 use crate::look::release_request::ReleaseRequest;
 use crate::protocol::{Fence, Instant};
+pub(crate) use crate::sync::together;
 
 /// Several held locks. They are exclusive together until [`valid_until`](Guards::valid_until), and renew themselves until they are
 /// dropped. [`Redsync::lock_all`](crate::Redsync::lock_all) returns them.
@@ -280,23 +281,6 @@ impl Future for LostSignals {
 /// Of several guards that have ended, the one that explains the others: one that was lost, else one whose renewal failed.
 fn first_cause(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
     ended.min_by_key(|lost| (lost.was_released(), lost.cause().is_none()))
-}
-
-/// Runs all futures at once. It polls them in the given order, so their first requests are sent in that order.
-pub(crate) async fn together<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
-    let mut running: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
-    poll_fn(|context| {
-        let mut is_done = true;
-        for (future, output) in running.iter_mut().filter(|(_, output)| output.is_none()) {
-            match future.as_mut().poll(context) {
-                Poll::Ready(ready) => *output = Some(ready),
-                Poll::Pending => is_done = false,
-            }
-        }
-        if is_done { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    running.into_iter().filter_map(|(_, output)| output).collect()
 }
 
 /// Completes when one of the futures does, with its output.

@@ -213,7 +213,13 @@ impl Queue {
         if !doubts.iter().any(|(_, doubt)| matches!(doubt, NodeError::Withheld { wait: None, .. })) {
             (view.failing, view.doubt) = (None, None);
         }
-        doubts.into_iter().for_each(|(asked, doubt)| view.refused(doubt, asked.sent));
+        for (asked, doubt) in doubts {
+            if doubt.remedy().is_some() {
+                // The other nodes may be too few for a majority.
+                asked.waiter.changed.notify_one();
+            }
+            view.refused(doubt, asked.sent);
+        }
     }
 
     fn failed(&self, request: &Request, error: NodeError, sent: Instant, now: Instant) {

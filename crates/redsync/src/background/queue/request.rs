@@ -56,7 +56,7 @@ impl Request {
                     return Err(NodeFault::nonsense("the node answered for another number of places"));
                 }
                 let has_granted = entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_)));
-                Ok((entered, uptime_if(is_guarded && has_granted, &*node, &places[0].claim.name).await))
+                Ok((entered, uptime_if(is_guarded && has_granted, &*node, &places[0].claim.name).await?))
             };
             until(&*clock, Some(deadline), answer)
                 .await

@@ -16,6 +16,7 @@ use crate::leases::{LeaseSet, RequestNumber};
 use crate::node::Remedy;
 use crate::protocol::timetable::{Asked, CLOCK_MARGIN};
 use crate::protocol::{Instant, Ticket};
+use crate::wait::Patience;
 
 /// One caller's place in the queue. Dropping it leaves the queue.
 pub(crate) struct Waiter {
@@ -71,8 +72,8 @@ impl Waiter {
         self.place.waiter.changed.notified().await;
     }
 
-    /// Returns when a caller that has waited since `began`, and goes on waiting, looks again. Fails if no quorum of nodes was reachable
-    /// for too long, or if waiting does not help.
+    /// Returns when a caller that has waited since `began`, and goes on waiting, looks again. Fails if waiting does not help, or if a
+    /// wait without a limit has reached no quorum for too long.
     pub(crate) fn look_again_at(&self, began: Instant, now: Instant) -> Result<Instant, Error> {
         let leases = &self.place.waiter.leases;
         if leases.is_valid() {
@@ -92,6 +93,7 @@ impl Waiter {
         if remedy.is_some() {
             return Err(self.error(began, now));
         }
+        let lost_at = lost_at.filter(|_| leases.config.settings.patience == Patience::Unbounded);
         match lost_at.map(|lost_at| lost_at.max(began) + outage) {
             Some(end) if end < now => Err(self.error(began, now)),
             Some(end) => Ok((end + CLOCK_MARGIN).min(now + leases.refresh())),

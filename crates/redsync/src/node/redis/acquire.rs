@@ -1,15 +1,16 @@
 //! Acquires and extends leases: in a batch if other callers have requests under way, else alone.
 //!
-//! An acquisition that travels alone is a plain `SET` if possible.
+//! An acquisition that travels alone is a plain `SET` if it needs no fence.
 
 use std::sync::atomic::Ordering;
 
 use super::client::{Command, Effect, Reply};
+use super::connect::abilities::Proof;
 use super::keys::Keys;
 use super::queue::FurtherCalls;
 use super::replies::{fence_at, holder_of, holder_with_time, millis, numbers, unexpected};
 use super::{RedisNode, scripts, wire};
-use crate::node::{Acquired, Answer, Claim, Extended, IfFree, NodeFault, TimeLeft};
+use crate::node::{Acquired, Answer, Applied, Claim, Extended, IfFree, NodeFault, TimeLeft};
 use crate::protocol::Proposal;
 
 impl RedisNode {
@@ -25,59 +26,73 @@ impl RedisNode {
             });
         }
         Box::pin(async move {
-            if !self.set_takes_nx_and_get.load(Ordering::Relaxed) {
+            if self.has_large_values.load(Ordering::Relaxed) {
                 return Box::pin(self.acquire_by_script(claim)).await;
             }
-            let set = || {
-                Command::new("SET")
-                    .arg(claim.name.as_str())
-                    .arg(claim.token.as_str())
-                    .arg("NX")
-                    .arg("GET")
-                    .arg("PX")
-                    .number(claim.expiry.as_millis())
-                    .with_effect(Effect::Grants)
+            let found = match self.set(claim).await {
+                Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.set(claim)).await,
+                found => found,
             };
-            let reply = match self.execute(set()).await {
-                Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.execute(set())).await,
-                reply => reply,
-            };
-            self.found_free(matches!(reply, Ok(Reply::Nil)));
-            match self.acquired_by_set(claim, reply) {
-                Ok(Some(acquired)) => Ok(acquired),
-                Ok(None) => Box::pin(self.acquire_by_script(claim)).await,
+            self.found_free(matches!(found, Ok(Found::Free)));
+            match found {
+                Ok(Found::Free) => Ok(Acquired::Granted(None)),
+                Ok(Found::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
+                    Ok(Acquired::Taken(holder_of(&holder, TimeLeft::Unknown)))
+                }
+                // If the token already has the lease, `SET NX` did not restart its expiry. The script does.
+                Ok(Found::Value(_) | Found::Unclear) => Box::pin(self.acquire_by_script(claim)).await,
                 Err(fault) if fault.remedy().is_some() => {
                     Err(Box::pin(self.with_missing_permissions(&claim.name, fault)).await)
                 }
-                Err(fault) => Err(fault),
+                Err(fault) => {
+                    // Another program keeps a large value under this name. The connection is gone, and this answer with it. From now on,
+                    // the script returns only the beginning of such a value.
+                    self.has_large_values.fetch_or(is_too_large(&fault), Ordering::Relaxed);
+                    Err(fault)
+                }
             }
         })
     }
 
-    /// Reads the reply to `SET`. `None` if the script has to decide.
-    fn acquired_by_set(
-        &self,
-        claim: &Claim,
-        reply: Result<Reply, NodeFault>,
-    ) -> Result<Option<Acquired>, NodeFault> {
-        match reply {
-            Ok(Reply::Nil) => Ok(Some(Acquired::Granted(None))),
-            // The token already has the lease. `SET NX` did not restart its expiry, but the script does.
-            Ok(Reply::Text(holder)) if holder == claim.token.as_str().as_bytes() => Ok(None),
-            Ok(Reply::Text(holder)) => Ok(Some(Acquired::Taken(holder_of(&holder, TimeLeft::Unknown)))),
-            Ok(reply) => Err(unexpected("SET", &reply)),
-            Err(fault) if is_syntax_error(&fault) => {
-                self.set_takes_nx_and_get.store(false, Ordering::Relaxed);
-                Ok(None)
+    /// Sets the lease if the name is free, and reads the holder in the same round trip.
+    async fn set(&self, claim: &Claim) -> Result<Found, NodeFault> {
+        match self.abilities(&claim.name, |abilities| abilities.set_get.get()) {
+            Proof::Holds => match self.execute(set_command(claim).arg("GET")).await? {
+                Reply::Nil => Ok(Found::Free),
+                Reply::Text(holder) => Ok(Found::Value(holder)),
+                reply => Err(unexpected("SET", &reply)),
+            },
+            proof => Box::pin(self.set_and_read(claim, proof == Proof::Open)).await,
+        }
+    }
+
+    /// As [`set`](Self::set), by two commands. Only the first decides. If the second `proves` `SET NX GET`, it must return a value, because
+    /// the key exists by then.
+    async fn set_and_read(&self, claim: &Claim, proves: bool) -> Result<Found, NodeFault> {
+        let read =
+            if proves { set_command(claim).arg("GET") } else { Command::new("GET").arg(claim.name.as_str()) };
+        let (set, read) = tokio::join!(biased; self.execute(set_command(claim)), self.execute(read));
+        let works = match &read {
+            Ok(Reply::Text(_)) => Some(true),
+            Ok(_) => Some(false),
+            Err(fault) => (fault.code() == Some("ERR")).then_some(false),
+        };
+        if let Some(works) = works.filter(|_| proves && set.is_ok()) {
+            self.abilities(&claim.name, |abilities| abilities.set_get.settle(works));
+        }
+        match (set, read) {
+            (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(Found::Free),
+            (Ok(Reply::Nil), Ok(Reply::Text(holder))) => Ok(Found::Value(holder)),
+            (Ok(Reply::Nil), Err(fault)) if fault.code().is_none() => Err(fault),
+            (Ok(Reply::Nil), _) => Ok(Found::Unclear),
+            (Ok(reply), _) => Err(unexpected("SET", &reply)),
+            // The second command may have set the lease.
+            (Err(fault), read)
+                if proves && !read.as_ref().is_err_and(|fault| fault.applied() == Applied::No) =>
+            {
+                Err(fault.perhaps_applied())
             }
-            // Another program keeps a large value under this name, and `SET … GET` returns all of it. The
-            // connection is gone, and this answer with it. From now on, the script returns only the beginning
-            // of such a value.
-            Err(fault) if is_too_large(&fault) => {
-                self.set_takes_nx_and_get.store(false, Ordering::Relaxed);
-                Err(fault)
-            }
-            Err(fault) => Err(fault),
+            (Err(fault), _) => Err(fault),
         }
     }
 
@@ -99,11 +114,14 @@ impl RedisNode {
         claim: &Claim,
         proposal: Proposal,
     ) -> Result<Option<Acquired>, NodeFault> {
-        let together = self.together(&claim.name, Effect::Grants, |batch| {
-            let keys = Keys::of(&claim.name);
-            let batch = batch.arg("f").joined(&keys.lease()).arg(claim.token.as_str());
-            let batch = batch.number(claim.expiry.as_millis()).joined(&keys.fence());
-            batch.number(proposal.fence.as_u64()).number(millis(proposal.retention))
+        if !self.is_unsharded(&claim.name) {
+            return Ok(None);
+        }
+        let together = self.together(&claim.name, Effect::Grants, |keys, arguments| {
+            let of_lock = Keys::of(&claim.name);
+            let arguments = arguments.arg("f").arg(claim.token.as_str()).number(claim.expiry.as_millis());
+            let arguments = arguments.number(proposal.fence.as_u64()).number(millis(proposal.retention));
+            (keys.joined(&of_lock.lease()).joined(&of_lock.fence()), arguments)
         });
         let Some(together) = together else { return Ok(None) };
         match together.await? {
@@ -135,7 +153,7 @@ impl RedisNode {
     }
 
     async fn acquire_shared(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let (keys, (fence, retention)) = (Keys::of(&claim.name).of_reader(), numbers(claim.fence));
+        let (keys, (fence, retention)) = (Keys::of(&claim.name).all(), numbers(claim.fence));
         let arguments = |command: Command| {
             let command = command.arg(claim.token.as_str()).number(claim.expiry.as_millis());
             command.number(fence).number(retention)
@@ -188,13 +206,13 @@ impl RedisNode {
             return Ok(None);
         }
         let (fence, retention) = numbers(claim.fence);
-        let together = self.together(&claim.name, Effect::Grants, |batch| {
-            let keys = Keys::of(&claim.name);
-            let batch = batch.arg(if fence > 0 { "x" } else { "e" }).joined(&keys.lease());
-            let batch = batch.arg(claim.token.as_str()).number(claim.expiry.as_millis());
+        let together = self.together(&claim.name, Effect::Grants, |keys, arguments| {
+            let of_lock = Keys::of(&claim.name);
+            let (keys, kind) = (keys.joined(&of_lock.lease()), if fence > 0 { "x" } else { "e" });
+            let arguments = arguments.arg(kind).arg(claim.token.as_str()).number(claim.expiry.as_millis());
             match fence {
-                0 => batch,
-                _ => batch.joined(&keys.fence()).number(fence).number(retention),
+                0 => (keys, arguments),
+                _ => (keys.joined(&of_lock.fence()), arguments.number(fence).number(retention)),
             }
         });
         let Some(together) = together else { return Ok(None) };
@@ -206,8 +224,18 @@ impl RedisNode {
     }
 }
 
-fn is_syntax_error(fault: &NodeFault) -> bool {
-    fault.code() == Some("ERR") && fault.to_string().contains("syntax error")
+/// What `SET NX` has found under the lock's name.
+enum Found {
+    /// Nothing, so the token has the lease now.
+    Free,
+    Value(Vec<u8>),
+    /// The name was taken, but the holder is unknown.
+    Unclear,
+}
+
+fn set_command(claim: &Claim) -> Command {
+    let set = Command::new("SET").arg(claim.name.as_str()).arg(claim.token.as_str());
+    set.arg("NX").arg("PX").number(claim.expiry.as_millis()).with_effect(Effect::Grants)
 }
 
 /// True if the client closed the connection because a reply was too large.

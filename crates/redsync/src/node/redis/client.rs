@@ -60,7 +60,8 @@ impl Messages {
 
     /// Passes on a message that was published on the channel.
     pub fn message(&self, payload: &[u8]) {
-        self.pushes.message(&self.channel, payload);
+        // SAFETY RULE (protocol §5): the node does not know what is behind the program's client.
+        self.pushes.message(&self.channel, payload, false);
     }
 
     /// Reports that messages may have been lost.

@@ -3,11 +3,13 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use super::client::{Command, Effect, Reply};
+use super::connect::abilities::Abilities;
 use super::connect::connection::Connection;
-use super::connect::link::{DEMOTED, Link, Shared};
+use super::connect::link::{DEMOTED, Link, SUBSCRIBED, Shared};
 use super::keys::Key;
 use super::scripts::{BATCH, Script};
 use super::servers::marker::Marker;
@@ -45,7 +47,7 @@ impl RedisNode {
         keys: &[Key<'_>],
         with_arguments: impl Fn(Command) -> Command,
     ) -> Result<Reply, NodeFault> {
-        match (self.evaluate(script, keys, with_arguments).await, keys) {
+        match (self.evaluate(name, script, keys, with_arguments).await, keys) {
             (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
                 Err(Box::pin(self.name_wrong_type(fault, *lease, *queue)).await)
             }
@@ -72,20 +74,33 @@ impl RedisNode {
         }
     }
 
-    /// Runs a script by EVALSHA. If the server does not have the script, runs it once by EVAL.
+    /// Runs a script by EVALSHA. If the server does not have the script, or loads none, runs it by EVAL.
     pub(crate) async fn evaluate(
         &self,
+        name: &LockName,
         script: &'static Script,
         keys: &[Key<'_>],
         with_arguments: impl Fn(Command) -> Command,
     ) -> Result<Reply, NodeFault> {
-        match self.execute(with_arguments(script.by_hash(keys))).await {
-            // This repeats nothing: a server without the script has not run it.
-            Err(fault) if fault.code() == Some("NOSCRIPT") => {
-                self.execute(with_arguments(script.by_source(keys))).await
+        if !self.abilities(name, |abilities| abilities.needs_sources) {
+            match self.execute(with_arguments(script.by_hash(keys))).await {
+                // This repeats nothing: a server without the script has not run it.
+                Err(fault) if fault.code() == Some("NOSCRIPT") => {}
+                other => return other,
             }
-            other => other,
         }
+        self.execute(with_arguments(script.by_source(keys))).await
+    }
+
+    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without an open connection of the node's own,
+    /// the client relies on nothing.
+    pub(crate) fn abilities<T>(&self, name: &LockName, read: impl Fn(&Abilities) -> T) -> T {
+        let found = match &self.server {
+            Server::Link(link) => link.abilities(&read),
+            Server::Cluster(cluster) => cluster.known_link_of(name).and_then(|link| link.abilities(&read)),
+            Server::Client { .. } => None,
+        };
+        found.unwrap_or_else(|| read(&Abilities::default()))
     }
 
     /// Sends `command` once.
@@ -98,34 +113,35 @@ impl RedisNode {
     }
 
     /// Sends a request about the lock `name` in one script with those of other callers, which costs the server less than one script for
-    /// each. `add` appends it, in the format that `batch.lua` reads. `None`, or the reply nil: the request has to travel alone.
+    /// each. `add` appends its keys and arguments, in the format that `batch.lua` reads. `None`, or the reply nil: the request has to travel alone.
     pub(crate) fn together(
         &self,
         name: &LockName,
         effect: Effect,
-        add: impl FnOnce(Command) -> Command,
+        add: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> Option<Executing<'_>> {
         let (link, live) = self.plain_connection(effect)?;
-        let begin = |needs_source| if needs_source { BATCH.by_source(&[]) } else { BATCH.by_hash(&[]) };
+        let begin = |has_lost_it| BATCH.head(has_lost_it || live.abilities.needs_sources);
         let reply = live.wire.send_with_others(name.as_str(), begin, add)?;
         Some(Executing::Link(Exchange::sent(&link.shared, live, reply)))
     }
 
-    /// The open connection, if a request with `effect` needs nothing else. In a cluster, each request belongs to a slot. With a marker, a
+    /// The open connection, if a request with `effect` needs nothing else. In a cluster or behind a proxy, each request belongs to a shard. With a marker, a
     /// look at that follows each grant.
     pub(crate) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
         let Server::Link(link) = &self.server else { return None };
         Some((
             link,
-            link.live()
-                .filter(|live| !live.is_cluster && (effect == Effect::None || live.marker.is_none()))?,
+            link.live().filter(|live| {
+                live.abilities.has_all_keys() && (effect == Effect::None || live.marker.is_none())
+            })?,
         ))
     }
 
     /// True if the caller should repeat the refused request. The server could not write, so it applied
     /// nothing, and its connection was given up. The next one may reach the new primary.
     pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
-        fault.code().is_some_and(|code| DEMOTED.contains(&code))
+        fault.code().is_some_and(|code| DEMOTED.contains(&code) || code == SUBSCRIBED)
             && matches!(&self.server, Server::Link(link) if link.live().is_none())
     }
 }
@@ -239,15 +255,18 @@ impl Link {
             Some(live) => live,
             None => Box::pin(self.connection()).await?,
         };
-        if !live.has_pushes {
+        if !live.abilities.has_pushes {
             return Ok(false);
         }
         let subscribing = || async {
             let subscribe = Command::new(verb).arg(channel);
-            match Exchange::begin(&self.shared, Arc::clone(&live), subscribe).await? {
-                Value::Error(_) => Ok(false),
-                _ => Ok(true),
+            let reply = Exchange::begin(&self.shared, Arc::clone(&live), subscribe).await;
+            let harmful = &self.shared.dialler.harmful_subscriptions;
+            match &reply {
+                Ok(_) => _ = harmful.compare_exchange(1, 0, Relaxed, Relaxed),
+                Err(fault) => _ = harmful.fetch_add((fault.applied() == Applied::Unknown).into(), Relaxed),
             }
+            Ok(!matches!(reply?, Value::Error(_)))
         };
         live.channels.subscribe(channel, subscribing).await
     }
@@ -315,7 +334,7 @@ impl Future for Exchange<'_> {
         };
         let reply = ready!(Pin::new(reply).poll(context));
         this.progress = Progress::Answered;
-        Poll::Ready(this.shared.heard(&this.live, reply))
+        Poll::Ready(this.shared.heard(&this.live, this.since, reply))
     }
 }
 

@@ -9,7 +9,7 @@ use crate::protocol::words::clean;
 
 /// The connection broke before the login was answered: the server has applied nothing. `first` holds the first bytes that it sent.
 pub(crate) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
-    if closed_silently(broken, first) && !has_tls {
+    if is_closed(broken) && first.is_empty() && !has_tls {
         let hint = "the server closed the connection without an answer; it may expect TLS (rediss://), or not be a Redis";
         return NodeFault::unreachable(format!("cannot connect: {hint}"));
     }
@@ -24,11 +24,10 @@ pub(crate) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, accou
     unreachable_by_io("cannot connect", error, account)
 }
 
-/// True if the server closed the connection without sending anything.
-pub(crate) fn closed_silently(broken: &Broken, first: &[u8]) -> bool {
+/// True if the other side has closed the connection.
+pub(crate) fn is_closed(broken: &Broken) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    first.is_empty()
-        && matches!(broken.cause.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+    matches!(broken.cause.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
 pub(crate) fn speaks_tls_fault() -> NodeFault {
@@ -81,22 +80,54 @@ fn in_plain_words(text: &str) -> String {
     }
 }
 
-/// Returns the reason if the server does not know scripts. `reply` is the one to `SCRIPT LOAD`, which the user may not be allowed.
-pub(crate) fn no_scripts(reply: &Result<Value, Broken>, account: &Account) -> Option<NodeFault> {
-    let Ok(Value::Error(error)) = reply else { return None };
-    let details = error.details();
-    let said = clean(&account.blank(details), QUOTED);
-    details.to_ascii_lowercase().starts_with("unknown command").then(|| {
-        let message =
-            format!("it runs no scripts, which locks need; load its Lua module ({} {said})", error.code());
-        NodeFault::unreachable(message).with_remedy(Remedy::Node)
+/// Returns the reason if the server runs no scripts. `reply` is the one to the script that does nothing.
+///
+/// A denial or a redirection is about the script's key. A lock has other keys.
+pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> {
+    let Value::Error(error) = reply else { return None };
+    let (code, details) = (error.code(), error.details());
+    if is_denial(code, details)
+        || ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "OOM", "READONLY"].contains(&code)
+    {
+        return None;
+    }
+    let said = details.split_once(", with args").map_or(details, |(said, _)| said);
+    let said = clean(&account.blank(said), QUOTED);
+    let message =
+        format!("it runs no scripts, which locks need; load its Lua module, or turn Lua on ({code} {said})");
+    let fault = NodeFault::unreachable(message);
+    // A proxy also answers with an error while its server is down.
+    let words = said.to_ascii_lowercase();
+    let is_lasting = ["unknown", "unsupported", "not supported", "disabled", "not allowed"]
+        .iter()
+        .any(|word| words.contains(word));
+    Some(match is_lasting {
+        true => fault.with_remedy(Remedy::Node),
+        false => refused(code, details, account),
     })
 }
 
-/// True if the server, or a proxy before it, refused HELLO because it does not know RESP3.
-pub(crate) fn lacks_hello(error: &ErrorReply) -> bool {
+/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have no code for that.
+pub(crate) fn is_login_refused(error: &ErrorReply) -> bool {
     let details = error.details().to_ascii_lowercase();
-    error.code() == "NOPROTO" || details.starts_with("unknown command") && details.contains("hello")
+    ["WRONGPASS", "NOAUTH"].contains(&error.code()) || details.starts_with("invalid password")
+}
+
+/// True if the server refuses all commands for a while, whichever it gets.
+pub(crate) fn is_passing(code: &str, detail: &str) -> bool {
+    ["BUSY", "LOADING", "MASTERDOWN"].contains(&code) || detail.contains("max number of clients")
+}
+
+/// True if the server lacks a command, or the user may not run it.
+pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
+    fault.code().is_some_and(|code| {
+        !["NOAUTH", "WRONGPASS", "DENIED"].contains(&code) && !is_passing(code, &fault.to_string())
+    }) && (fault.remedy() != Some(Remedy::Access) || is_denied(fault))
+}
+
+/// True if the server refuses a command because its connection has subscribed to a channel. RESP3 permits all commands there.
+pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
+    error.details().to_ascii_uppercase().contains("UNSUBSCRIBE")
 }
 
 /// Says what answered, if it is not Redis.
@@ -138,6 +169,7 @@ fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
 pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
     // Before Redis 7.0, the error of a command in a script is a part of the script's error.
     let code = if code == "ERR" && detail.contains(": WRONGTYPE ") { "WRONGTYPE" } else { code };
+    let code = if code == "ERR" && detail.starts_with("NOSCRIPT ") { "NOSCRIPT" } else { code };
     // Some errors quote the whole command, and with it the token or the password.
     let detail = detail.split_once(", with args").map_or(detail, |(said, _)| said);
     // Only the beginning is shown, so the rest need not be searched for secrets.
@@ -160,6 +192,9 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             Some(Remedy::Access),
         ),
         "WRONGPASS" => ("wrong user or password".to_owned(), Some(Remedy::Access)),
+        "ERR" if detail.starts_with("invalid password") => ("wrong password".to_owned(), Some(Remedy::Access)),
+        "BUSY" => ("the server is busy with another program's script".to_owned(), None),
+        "KEYLESS" => ("this proxy does not support the command".to_owned(), None),
         "DENIED" => (
             "the server refuses other machines (protected mode); set a password on it, or turn protected-mode off".to_owned(),
             Some(Remedy::Access),
@@ -171,16 +206,16 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             (format!("user {user} lacks a permission{missing}"), Some(Remedy::Access))
         }
         "MOVED" => (
-            format!("this server is a member of a cluster, and another member keeps this name; {INDEPENDENT}"),
+            format!("this server is a member of a cluster, and another member keeps this name; {AS_CLUSTER}"),
             Some(Remedy::Node),
         ),
         // These pass if a slot is moving or the cluster elects a primary. They last if no cluster was ever
         // set up.
         "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => {
-            (format!("this server is a member of a cluster that cannot serve this name now; {INDEPENDENT}"), None)
+            (format!("this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"), None)
         }
         "CROSSSLOT" => {
-            (format!("this server is a member of a cluster; {INDEPENDENT}"), Some(Remedy::Node))
+            (format!("this server is a member of a cluster; {AS_CLUSTER}"), Some(Remedy::Node))
         }
         _ if detail.contains("max number of clients") => (
             "the server has no room for one more client; raise its maxclients, or close connections".to_owned(),
@@ -220,8 +255,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 /// How many characters of a server's words a message quotes.
 const QUOTED: usize = 200;
 
-pub(crate) const INDEPENDENT: &str =
-    "name one server that is in no cluster, or several that are independent of each other";
+pub(crate) const AS_CLUSTER: &str =
+    "write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once";
 
 /// True if the user lacks a permission. Within scripts, some versions send no code for that.
 pub(crate) fn is_denial(code: &str, detail: &str) -> bool {
@@ -241,6 +276,11 @@ fn denied_command(detail: &str) -> Option<&str> {
 /// The connection broke before the first request.
 pub(crate) fn disconnect_before_use(broken: &Broken) -> NodeFault {
     disconnect_fault(&Broken { is_sent: false, ..broken.clone() })
+}
+
+/// True if the user may not run the command, whatever its keys are.
+pub(crate) fn is_denied_command(fault: &NodeFault) -> bool {
+    is_denied(fault) && fault.to_string().contains("run th")
 }
 
 pub(crate) fn is_denied(fault: &NodeFault) -> bool {

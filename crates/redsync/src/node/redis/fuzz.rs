@@ -11,7 +11,7 @@ use std::time::Duration;
 use redsync_testkit::fuzz;
 use tokio::io::AsyncWriteExt;
 
-use super::client::Messages;
+use super::client::{Messages, Reply};
 use super::connect::account::Account;
 use super::wire::{Broken, ErrorReply, Value, Wire, replies_in};
 use super::*;
@@ -231,7 +231,7 @@ fn pushes() {
     let channel = keys::channel(&client);
     fuzz("pushes", include_str!("../../fuzz/pushes.txt"), |input| {
         let grant_in = |payload: &[u8]| {
-            pushes.message(&channel, payload);
+            pushes.message(&channel, payload, true);
             last.0.lock().take()
         };
         if let Some(grant) = grant_in(input) {
@@ -242,6 +242,6 @@ fn pushes() {
             assert_eq!(again, Some(grant));
         }
         // As a channel name, the input must reach no listener.
-        pushes.message(&String::from_utf8_lossy(input), b"freed:orders");
+        pushes.message(&String::from_utf8_lossy(input), b"freed:orders", true);
     });
 }

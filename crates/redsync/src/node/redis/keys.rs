@@ -42,14 +42,9 @@ impl<'a> Keys<'a> {
         self.beside("}:redsync:readers", ":redsync:tagged:readers")
     }
 
-    /// The keys that scripts take for a reader: those of [`all`](Self::all), and its own.
-    pub(crate) const fn of_reader(self) -> [Key<'a>; 4] {
+    /// The keys that scripts take: the lease, the queue, the fence counter and the readers' leases.
+    pub(crate) const fn all(self) -> [Key<'a>; 4] {
         [self.lease(), self.queue(), self.fence(), self.readers()]
-    }
-
-    /// The keys that scripts take: the lease, the queue and the fence counter.
-    pub(crate) const fn all(self) -> [Key<'a>; 3] {
-        [self.lease(), self.queue(), self.fence()]
     }
 
     /// A key in the same slot that never exists.

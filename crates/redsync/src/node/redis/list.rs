@@ -1,6 +1,7 @@
 //! Lists held locks: `SCAN` finds a few keys at a time, and a script looks at them.
 
 use super::client::{Command, Reply};
+use super::connect::abilities::Abilities;
 use super::keys::{Key, Keys};
 use super::replies::{fence_at, holder_with_time, unexpected};
 use super::{RedisNode, Server, scripts};
@@ -13,11 +14,16 @@ impl RedisNode {
     pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
         let (next, names) = self.scan(search, from).await?;
         let mut page = Page::new(Vec::new(), next);
-        // A server may return more keys than requested. In a cluster, a script looks at one slot.
-        let at_once = if matches!(self.server, Server::Cluster(_)) { 1 } else { LOOKED_AT };
+        // A server may return more keys than requested. In a cluster or behind a proxy, a script looks at one shard.
+        let has_all_keys = names.first().is_some_and(|name| self.abilities(name, Abilities::has_all_keys));
+        let at_once = if has_all_keys { LOOKED_AT } else { 1 };
         for names in names.chunks(at_once) {
-            let keys: Vec<Key<'_>> = names.iter().map(Keys::of).flat_map(Keys::all).collect();
-            let reply = self.evaluate(&scripts::LIST, &keys, |command: Command| {
+            let keys: Vec<Key<'_>> = names
+                .iter()
+                .map(Keys::of)
+                .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
+                .collect();
+            let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
                 command.number(Token::MAX_BYTES as u64).number(search.others.into())
             });
             let reply = reply.await?;
@@ -33,7 +39,10 @@ impl RedisNode {
         let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
         let cursor = if cursor.is_empty() { BEGINNING } else { cursor };
         let scan = Command::new("SCAN").arg(cursor).arg("MATCH").arg(search.pattern.as_str());
-        let scan = scan.arg("COUNT").number(COUNT).arg("TYPE").arg("string");
+        let scan = scan.arg("COUNT").number(COUNT);
+        // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
+        let is_whole = matches!(&self.server, Server::Link(link) if link.abilities(|abilities| abilities.is_whole) == Some(true));
+        let scan = if is_whole { scan.arg("TYPE").arg("string") } else { scan };
         let scanned = |reply: &Reply| scanned(reply).ok_or_else(|| unexpected("SCAN", reply));
         let Server::Cluster(cluster) = &self.server else {
             let (next, names) = scanned(&self.execute(scan).await?)?;

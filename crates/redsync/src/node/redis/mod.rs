@@ -19,6 +19,7 @@ pub(crate) mod redis_rs;
 mod replies;
 mod scripts;
 pub(crate) mod servers;
+mod sharding;
 mod wire;
 
 use std::collections::HashSet;
@@ -28,15 +29,19 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use self::client::{Client, Command, Reply};
+use self::client::{Client, Command};
 use self::connect::address;
+use self::connect::credentials::CredentialsFn;
+use self::connect::dial::CONNECT_TIMEOUT;
 use self::connect::link::Link;
+use self::connect::lookups::Lookups;
 use self::keys::Keys;
 use self::pushes::{Channels, Pushes};
 use self::replies::{looked, unexpected};
 use self::servers::cluster::Cluster;
 use self::servers::facts;
 use self::servers::facts::{Facts, Seen};
+use self::servers::slots::slot_of;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
@@ -55,8 +60,8 @@ pub struct RedisNode {
     server: Server,
     /// The listeners for the server's messages.
     pushes: Arc<Pushes>,
-    /// False once the server refused `SET` with both `NX` and `GET`, which needs Redis 7.0.
-    set_takes_nx_and_get: AtomicBool,
+    /// True once the value under a lock's name was too large for a reply.
+    has_large_values: AtomicBool,
     /// How many locks in a row were free; see `native`.
     free_in_a_row: AtomicU32,
     /// False once a release by the server's own command has found a waiter, or was refused.
@@ -127,11 +132,24 @@ impl RedisNode {
     ///
     /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file is unusable now.
     pub fn open(url: &str) -> Result<Self, InvalidUrl> {
+        Self::open_with(url, None)
+    }
+
+    /// As [`open`](Self::open). `credentials` gives user and password in place of the URL.
+    pub(crate) fn open_with(url: &str, credentials: Option<&CredentialsFn>) -> Result<Self, InvalidUrl> {
         let url = &*crate::node::url::read(url)?;
         let pushes = Arc::<Pushes>::default();
+        let function = |label: &String| credentials.map(|function| (function.clone(), label.clone()));
         let server = match address::cluster(url)? {
-            Some(members) => Server::Cluster(Arc::new(Cluster::new(members, Arc::clone(&pushes)))),
-            None => Server::Link(Link::new(address::parse(url)?, Arc::clone(&pushes))),
+            Some(mut members) => {
+                members.login.function = function(&members.label);
+                Server::Cluster(Arc::new(Cluster::new(members, Arc::clone(&pushes))))
+            }
+            None => {
+                let mut address = address::parse(url)?;
+                address.login.function = function(&address.label);
+                Server::Link(Link::new(address, Arc::clone(&pushes)))
+            }
         };
         Ok(Self::on(server, pushes))
     }
@@ -151,7 +169,7 @@ impl RedisNode {
         Self {
             server,
             pushes,
-            set_takes_nx_and_get: AtomicBool::new(true),
+            has_large_values: AtomicBool::new(false),
             free_in_a_row: AtomicU32::new(0),
             may_delete: AtomicBool::new(true),
             permitted: Mutex::default(),
@@ -174,8 +192,8 @@ impl RedisNode {
 
     fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
         match &self.server {
-            Server::Link(link) => link.uptime(),
-            Server::Cluster(cluster) => cluster.known_link_of(name)?.uptime(),
+            Server::Link(link) => link.known_uptime(),
+            Server::Cluster(cluster) => cluster.known_link_of(name)?.known_uptime(),
             Server::Client { .. } => None,
         }
     }
@@ -227,16 +245,40 @@ impl RedisNode {
     /// Refuses a name whose keys lie in different slots of a cluster. The cluster would grant the lock, but
     /// refuse to release it.
     async fn refuse_where_split(&self, name: &LockName) -> Result<(), NodeFault> {
-        match self.facts().await? {
-            Some(facts) if facts.is_cluster => Err(NodeFault::refused(
+        let is_cluster = match &self.server {
+            Server::Link(link) => link.connection().await?.abilities.is_cluster,
+            Server::Cluster(_) => true,
+            Server::Client { .. } => self.facts().await?.is_some_and(|facts| facts.is_cluster),
+        };
+        match is_cluster {
+            true => Err(NodeFault::refused(
                 "CROSSSLOT",
                 format!(
                     "a cluster cannot keep a lock of this name: put a hash tag into it, as in {{tag}}:{name}"
                 ),
             )
             .with_remedy(Remedy::Node)),
-            _ => Ok(()),
+            false => Ok(()),
         }
+    }
+
+    /// Connects to the server that keeps the lock `name`, and checks the user's permissions for it.
+    async fn connect(&self, name: Option<&LockName>) -> Result<(), NodeFault> {
+        let lookups = Lookups::default();
+        match &self.server {
+            Server::Link(link) => link.connect().await?,
+            Server::Cluster(cluster) => {
+                let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
+                let found = lookups.timeout(CONNECT_TIMEOUT, lookups.scope(cluster.link(slot))).await;
+                found.ok_or_else(|| NodeFault::unreachable("no member answers"))??.1.connect().await?;
+            }
+            Server::Client { .. } => {}
+        }
+        if let Some(name) = name.filter(|name| self.needs_permit(name)) {
+            // If this fails, the request checks again and reports it.
+            lookups.timeout(CONNECT_TIMEOUT, self.permit(name)).await;
+        }
+        Ok(())
     }
 }
 
@@ -246,14 +288,30 @@ impl Node for RedisNode {
             if let Server::Cluster(cluster) = &self.server {
                 return cluster.identity().await;
             }
-            let reply = self.execute(Command::new("INFO").arg("server")).await?;
-            let Reply::Text(text) = &reply else {
-                return Err(unexpected("INFO", &reply));
-            };
-            let text = String::from_utf8_lossy(text);
-            let run_id = facts::field(&text, "run_id");
-            run_id.map(|id| format!("redis {id}")).ok_or_else(|| unexpected("INFO", &reply))
+            if let Server::Link(link) = &self.server {
+                // A refused login is no refusal of INFO.
+                link.connection().await?;
+            }
+            let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;
+            Ok(match facts::field(&server, "run_id").filter(|id| !id.is_empty()) {
+                Some(id) => format!("redis {id}"),
+                // Such a server is only noticed as a duplicate under the same address.
+                None => format!("redis at {self}"),
+            })
         })
+    }
+
+    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
+        let is_open = |link: &Link| link.abilities(|_| ()).is_some();
+        let is_connected = match &self.server {
+            Server::Link(link) => is_open(link),
+            Server::Cluster(cluster) => {
+                let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
+                cluster.known_link(slot).is_some_and(|(_, link)| is_open(&link))
+            }
+            Server::Client { .. } => true,
+        };
+        (!is_connected).then(|| Box::pin(self.connect(name)) as Answer<'a, ()>)
     }
 
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
@@ -262,16 +320,13 @@ impl Node for RedisNode {
             return Box::pin(ready(Ok(known)));
         }
         Box::pin(async move {
-            let facts = match &self.server {
-                Server::Cluster(cluster) => cluster.link_of(name).await?.facts().await?,
-                _ => self.facts().await?,
-            };
-            let uptime = match &self.server {
-                Server::Client { .. } => facts.map(|facts| Uptime::AtLeast(facts.uptime(Instant::now()))),
-                // Unknown if the connection has just broken again.
-                _ => self.known_uptime(name),
-            };
-            Ok(uptime.unwrap_or(Uptime::Unknown))
+            match &self.server {
+                Server::Link(link) => link.uptime().await,
+                Server::Cluster(cluster) => cluster.link_of(name).await?.uptime().await,
+                Server::Client { .. } => {
+                    Ok(self.facts().await?.map_or(Uptime::Unknown, |facts| facts.uptime(Instant::now())))
+                }
+            }
         })
     }
 

@@ -37,7 +37,7 @@ impl RedisNode {
         let Some((link, live)) = is_promising.then(|| self.plain_connection(Effect::None)).flatten() else {
             return Ok(Left::Everything);
         };
-        let delete = match live.delete_if {
+        let delete = match live.abilities.delete_if {
             Some(DeleteIf::Delifeq) => Command::new("DELIFEQ").arg(name.as_str()),
             Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
             None => return Ok(Left::Everything),

@@ -1,21 +1,21 @@
 //! Checks the user's permissions before a grant, so that the node can release the lease again.
 //!
 //! A user may be allowed to set a key and not to delete it. So before the first grant to a user that the URL
-//! names, a script tries all commands and keys that a lock needs. This costs one round trip for each prefix
+//! names, the client tries all commands and keys that a lock needs. This costs one round trip for each prefix
 //! of lock names, such as `orders:` for `orders:42`, because key patterns usually end there. If the server
-//! denies something later, the same script finds the missing permissions.
+//! denies something later, the same check finds the missing permissions.
 
 use std::sync::LazyLock;
 
-use super::client::{Command, Reply};
+use super::client::Command;
 use super::connect::account::Account;
-use super::faults::is_denied;
+use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
-use super::replies::unexpected;
 use super::{RedisNode, Server, scripts};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::protocol::words::clean;
+use crate::sync::together;
 
 impl RedisNode {
     /// True if [`permit`](Self::permit) has to run before the grant.
@@ -38,8 +38,6 @@ impl RedisNode {
                 Ok(())
             }
             Ok(missing) => Err(self.lacks(name, &missing)),
-            // If the server denies this script, it denies the release too. Other faults prevent the grant
-            // anyway.
             Err(fault) => Err(fault),
         }
     }
@@ -61,21 +59,44 @@ impl RedisNode {
 
     /// Returns the ACL rules that the user lacks: `+COMMAND`, or `~KEY` for a key of this lock.
     pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<String>, NodeFault> {
-        let keys = Keys::of(name);
-        let arguments = [keys.lease(), keys.queue(), keys.fence(), keys.none(), keys.readers()];
-        let with_arguments =
-            |command: Command| arguments.iter().fold(command, |command, key| command.joined(key));
-        let reply = self.evaluate(&scripts::PERMITTED, &[], with_arguments).await;
-        match reply? {
-            Reply::Array(missing) => Ok(missing
-                .into_iter()
-                .filter_map(|rule| match rule {
-                    Reply::Text(rule) => Some(String::from_utf8_lossy(&rule).into_owned()),
-                    _ => None,
-                })
-                .collect()),
-            reply => Err(unexpected("the script that looks at permissions", &reply)),
-        }
+        let (keys, link) = match &self.server {
+            Server::Cluster(cluster) => (Keys::of(name), Some(cluster.link_of(name).await?)),
+            _ => (Keys::of(name), None),
+        };
+        // Each command is without effect, on a key that does not exist. Then each of the lock's keys is read.
+        let none = keys.none();
+        let commands = TRIED
+            .iter()
+            .map(|(verb, arguments)| arguments.iter().fold(Command::new(verb).joined(&none), Command::arg));
+        let commands = commands.chain([scripts::PROBE.by_source(&[none]), scripts::PROBE.by_hash(&[none])]);
+        let commands = commands.map(|command| (None, command));
+        let reads = [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
+        let writes =
+            [keys.queue(), keys.readers()].map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
+        let tried = commands.chain(reads).chain(writes).map(|(key, command)| {
+            let verb = String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
+            let reply = link
+                .as_ref()
+                .map(|link| link.execute(command.clone()))
+                .unwrap_or_else(|| self.execute(command));
+            async move {
+                match (reply.await, key) {
+                    (Err(fault), _)
+                        if fault.code().is_none()
+                            || !is_denied(&fault) && fault.remedy() == Some(Remedy::Access) =>
+                    {
+                        Err(fault)
+                    }
+                    (Err(fault), None) if is_denied_command(&fault) => Ok(Some(format!("+{verb}"))),
+                    (Err(fault), Some(key)) if is_denied(&fault) && !is_denied_command(&fault) => {
+                        Ok(Some(format!("~{}", key.concat())))
+                    }
+                    _ => Ok(None),
+                }
+            }
+        });
+        let tried: Vec<_> = tried.collect();
+        together(tried).await.into_iter().filter_map(Result::transpose).collect()
     }
 
     /// Names the ACL rules to add.
@@ -113,6 +134,23 @@ fn prefix(name: &LockName) -> &str {
     let name = name.as_str();
     name.rfind(':').map_or(name, |at| &name[..=at])
 }
+
+/// The commands that scripts use, each with the arguments that follow its key.
+const TRIED: [(&str, &[&str]); 13] = [
+    ("GET", &[]),
+    ("PTTL", &[]),
+    ("SET", &["", "XX"]),
+    ("DEL", &[]),
+    ("PEXPIRE", &["1"]),
+    ("ZADD", &["XX", "0", "x"]),
+    ("ZREM", &["x"]),
+    ("ZRANK", &["x"]),
+    ("ZSCORE", &["x"]),
+    ("ZCARD", &[]),
+    ("ZRANGE", &["0", "0"]),
+    ("ZRANGEBYSCORE", &["0", "0"]),
+    ("ZREMRANGEBYRANK", &["0", "0"]),
+];
 
 /// How many prefixes the node remembers.
 const MOST: usize = 1_000;

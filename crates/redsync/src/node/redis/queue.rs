@@ -30,9 +30,7 @@ impl RedisNode {
         }
         self.found_free(false);
         let contact = self.contact(client, name).await?;
-        let keys = Keys::of(name).of_reader();
-        let keys =
-            if places.iter().any(|place| place.claim.token.is_shared()) { &keys[..] } else { &keys[..3] };
+        let keys = &Keys::of(name).all();
         let arguments = |command: Command| {
             let command = command.arg(&contact).number(is_yielding.into());
             places.iter().fold(command, |command, place| {
@@ -60,8 +58,14 @@ impl RedisNode {
         }
         Ok(match contact.is_empty() {
             true => entered.unless_asked_within(ASK_WITHIN),
+            false if self.may_lose_pushes(name) => entered.unless_asked_within(ASK_TOO_WITHIN),
             false => entered,
         })
+    }
+
+    /// True if the subscription may be on another shard than the lock.
+    fn may_lose_pushes(&self, name: &LockName) -> bool {
+        !matches!(self.server, Server::Client { .. }) && !self.abilities(name, |abilities| abilities.is_whole)
     }
 
     /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an empty text if
@@ -69,7 +73,7 @@ impl RedisNode {
     pub(crate) async fn contact(&self, client: &ClientId, name: &LockName) -> Result<String, NodeFault> {
         let (is_subscribed, kind, channel) = match &self.server {
             Server::Link(link) => {
-                let is_cluster = link.facts().await?.is_some_and(|facts| facts.is_cluster);
+                let is_cluster = link.connection().await?.abilities.is_cluster;
                 let (kind, verb, channel) = match is_cluster {
                     true => {
                         ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot_of(name.as_str().as_bytes())))
@@ -110,9 +114,11 @@ impl RedisNode {
                 _ = self.release_by_script(name, token, succession).await;
             }
             Left::Everything => {
-                let keys = Keys::of(name);
-                let add = |batch: Command| {
-                    batch.arg("r").arg(name.as_str()).arg(token.as_str()).joined(&keys.queue())
+                let add = |keys: Command, arguments: Command| {
+                    (
+                        keys.arg(name.as_str()).joined(&Keys::of(name).queue()),
+                        arguments.arg("r").arg(token.as_str()),
+                    )
                 };
                 let is_done = match self.together(name, Effect::None, add) {
                     Some(together) => together.await? == Reply::Int(1),
@@ -132,11 +138,8 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        let keys = Keys::of(name).of_reader();
-        let (script, keys) = match token.is_shared() {
-            true => (&scripts::RELEASE_SHARED, &keys[..]),
-            false => (&scripts::RELEASE, &keys[..3]),
-        };
+        let keys = &Keys::of(name).all();
+        let script = if token.is_shared() { &scripts::RELEASE_SHARED } else { &scripts::RELEASE };
         let arguments = |command: Command| {
             let command = command.arg(token.as_str());
             match succession {
@@ -188,3 +191,6 @@ impl FurtherCalls {
 
 /// How soon a waiter asks again if the server cannot notify it.
 const ASK_WITHIN: Duration = Duration::from_millis(50);
+
+/// How soon it asks again if the server's messages may not reach it.
+const ASK_TOO_WITHIN: Duration = Duration::from_millis(250);

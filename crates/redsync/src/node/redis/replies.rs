@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::client::Reply;
-use crate::node::{Entered, FaultKind, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
+use super::faults::is_lasting_refusal;
+use crate::node::{Entered, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
 use crate::protocol::{Fence, Proposal, Ticket};
 
 /// Reads `{holder, milliseconds left, microseconds, place…}`.
@@ -63,7 +64,7 @@ pub(crate) fn looked(reply: &Reply) -> Option<Look> {
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
     match reply {
         Ok(Reply::Text(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
+        Err(fault) if !is_lasting_refusal(&fault) => Err(fault),
         _ => Ok(String::new()),
     }
 }

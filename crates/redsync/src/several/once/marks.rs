@@ -63,11 +63,15 @@ impl Marks {
     }
 
     /// Returns whether the job is to be done; or for a caller that holds the lock, whether it was when the caller `came`. Such a caller
-    /// goes on asking for the expiry if too few nodes tell.
+    /// goes on asking for the expiry if too few nodes tell. Any other caller does so until the limit of its wait, if it has one.
     pub(super) async fn ask(&self, came: Option<Instant>) -> Result<Answer, Error> {
-        let end = self.core.attend_caller()?
-            + came.map_or(Duration::ZERO, |_| self.config.timing.expiry.as_duration());
+        let began = self.core.attend_caller()?;
+        let end = match came {
+            Some(_) => began + self.config.timing.expiry.as_duration(),
+            None => self.config.options().wait.end(began).unwrap_or(began),
+        };
         loop {
+            self.core.connect(Some(&self.job)).await;
             let (mut votes, mut errors, mut time) = (Vec::new(), Vec::new(), Duration::ZERO);
             let (job, period, is_guarded) =
                 (self.job.clone(), self.period, self.config.settings.restart_guard);
@@ -206,7 +210,7 @@ impl Seen {
             marks.push((name, holder));
         }
         // SAFETY RULE (protocol §12): the client asks for the uptime after the marks. A restart in between then makes the uptime smaller.
-        let uptime = uptime_if(is_guarded, node, job).await;
+        let uptime = uptime_if(is_guarded, node, job).await?;
         let run = KnownRun { ago, is_called, uptime, present: period.since_its_start(micros) };
         Ok(Self { run, micros, marks })
     }
@@ -239,7 +243,7 @@ async fn write_on(
         claim.name = name.map_err(|error| NodeFault::refused("NAME", error.to_string()))?;
         node.acquire(&claim).await?;
     }
-    Ok(uptime_if(node.may_fail_over(), node, job).await)
+    uptime_if(node.may_fail_over(), node, job).await
 }
 
 /// How many requests a node answers one after the other, each in the time for one.

@@ -38,10 +38,9 @@ impl Mark {
         self.claim.clone()
     }
 
-    /// Takes or renews the mark on a majority of nodes. Goes on asking until `end` if too few answer, or for as long as the expiry.
+    /// Takes or renews the mark on a majority of nodes. Goes on asking until `end` if too few answer, or without one for as long as the expiry.
     pub(super) async fn renew(&self, core: &Arc<Core>, end: Option<Instant>) -> Result<(), Error> {
-        let patience = core.clock.now() + self.patience;
-        let end = end.map_or(patience, |end| end.min(patience));
+        let end = end.unwrap_or_else(|| core.clock.now() + self.patience);
         while let Err(error) = self.ask(core).await {
             core.pause_after(error, end).await?;
         }
@@ -60,6 +59,7 @@ impl Mark {
     }
 
     async fn ask(&self, core: &Arc<Core>) -> Result<(), Error> {
+        core.connect(Some(&self.semaphore)).await;
         let shared = Arc::clone(core);
         let hear = move |index: usize, returned| match returned? {
             Acquired::Granted(_) => Ok(()),

@@ -2,11 +2,14 @@
 
 use std::borrow::Cow;
 use std::fmt::Write;
+use std::sync::{Arc, OnceLock};
 
 /// The user and the password of a URL.
 #[derive(Clone, Default)]
 pub(crate) struct Account {
     user: Option<String>,
+    /// The user of the first login, which the program's function may have chosen.
+    logged_in: Arc<OnceLock<String>>,
     /// The password in every form that a server may quote: plain, percent-encoded, escaped.
     secrets: Vec<String>,
 }
@@ -21,17 +24,22 @@ impl Account {
                 secrets.push(form);
             }
         }
-        Self { user: user.map(str::to_owned), secrets }
+        Self { user: user.map(str::to_owned), logged_in: Arc::default(), secrets }
+    }
+
+    /// Records the user that has logged in.
+    pub(crate) fn note_user(&self, user: Option<&str>) {
+        user.inspect(|user| _ = self.logged_in.set((*user).to_owned()));
     }
 
     /// Returns the user's name on the server.
     pub(crate) fn user(&self) -> &str {
-        self.user.as_deref().unwrap_or("default")
+        self.logged_in.get().or(self.user.as_ref()).map_or("default", String::as_str)
     }
 
-    /// True if the URL names a user other than `default`. Such a user may lack permissions.
+    /// True if the user is another than `default`. Such a user may lack permissions.
     pub(crate) fn names_a_user(&self) -> bool {
-        self.user.as_deref().is_some_and(|user| user != "default")
+        self.user() != "default"
     }
 
     /// Returns `text` without the password, even if the server quotes only its beginning. If the password is

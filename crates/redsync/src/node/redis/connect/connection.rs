@@ -1,14 +1,15 @@
 //! An open connection, and what its requests need of it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Instant;
 
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use crate::clock;
+use crate::node::redis::connect::abilities::Abilities;
 use crate::node::redis::pushes::Channels;
-use crate::node::redis::servers::facts::{DeleteIf, Facts};
 use crate::node::redis::servers::marker::Marker;
 use crate::node::redis::wire::Wire;
 
@@ -17,12 +18,10 @@ pub(crate) struct Connection {
     pub(crate) wire: Arc<Wire>,
     /// Requests in a row that were dropped unanswered.
     pub(crate) silent_requests: AtomicU32,
-    pub(crate) is_cluster: bool,
-    /// The server's own command to delete a key that has a certain value, if it has one.
-    pub(crate) delete_if: Option<DeleteIf>,
+    /// When the client sent the last request that was answered, in nanoseconds of the system's clock.
+    pub(crate) used: AtomicU64,
+    pub(crate) abilities: Abilities,
     pub(crate) channels: Channels,
-    /// False if the server cannot notify the client.
-    pub(crate) has_pushes: bool,
     /// Present if another server may take this one's place.
     pub(crate) marker: Option<Marker>,
     pub(crate) since: Instant,
@@ -46,16 +45,14 @@ impl Connection {
         wire: Arc<Wire>,
         driver: ConnectionDriver,
         marker: Option<Marker>,
-        has_pushes: bool,
-        facts: Option<&Facts>,
+        abilities: Abilities,
     ) -> Self {
         Self {
             wire,
             silent_requests: AtomicU32::new(0),
-            is_cluster: facts.is_some_and(|facts| facts.is_cluster),
-            delete_if: facts.and_then(|facts| facts.delete_if),
+            used: AtomicU64::new(clock::coarse_now().as_nanos()),
+            abilities,
             channels: Channels::default(),
-            has_pushes,
             marker,
             since: Instant::now(),
             runtime: Handle::current(),

@@ -3,30 +3,32 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::clock::{Clock, SystemClock};
+use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
+use crate::node::redis::connect::abilities::Abilities;
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
-use crate::node::redis::connect::stream::{FirstBytes, connect, speaks_tls};
-use crate::node::redis::faults::{
-    closed_silently, connect_fault, disconnect_before_use, is_denied, lacks_hello, no_scripts, refused,
-    socket_fault, speaks_tls_fault,
-};
+use crate::node::redis::connect::credentials::Credentials;
+use crate::node::redis::connect::greeting::{Greeted, Greeting, Manner, Open};
+use crate::node::redis::connect::login::Login;
+use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
+use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, no_scripts, refused};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::facts::{self, Facts};
 use crate::node::redis::servers::marker::Marker;
 use crate::node::redis::servers::slots::has_moved;
-use crate::node::redis::wire::{Broken, OnPush, Value, Wire};
+use crate::node::redis::wire::{OnPush, Value, Wire};
 use crate::node::redis::{replies, scripts};
 
-/// The limit for connecting. Callers have shorter deadlines of their own.
+/// The limit for connecting, without look-ups.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// While an attempt is silent, another one starts beside it this often. If packets are lost, the first
@@ -37,6 +39,9 @@ pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 /// one and the latest ones go on.
 const DIALS: usize = 3;
 
+/// Some proxies close the connection at SUBSCRIBE. One such end may be chance.
+pub(crate) const HARMFUL_SUBSCRIPTIONS: u32 = 2;
+
 /// Connects to one server.
 pub(crate) struct Dialler {
     pub(crate) address: Address,
@@ -44,8 +49,9 @@ pub(crate) struct Dialler {
     pub(crate) pushes: Arc<Pushes>,
     /// True if the server has accepted a connection during the present attempt.
     is_connected: AtomicBool,
-    /// True if the server does not know HELLO, which RESP3 needs.
-    lacks_hello: AtomicBool,
+    /// How many subscriptions in a row have cost their connection. From [`HARMFUL_SUBSCRIPTIONS`] on, waiters poll the server.
+    pub(crate) harmful_subscriptions: AtomicU32,
+    pub(crate) lookups: Lookups,
 }
 
 /// A new connection, a signal for its end, and what the server said about itself.
@@ -57,7 +63,8 @@ pub(crate) struct Dialled {
 
 impl Dialler {
     pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
-        Self { address, pushes, is_connected: AtomicBool::new(false), lacks_hello: AtomicBool::new(false) }
+        let (is_connected, harmful_subscriptions) = (AtomicBool::new(false), AtomicU32::new(0));
+        Self { address, pushes, is_connected, harmful_subscriptions, lookups: Lookups::default() }
     }
 
     pub(crate) async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
@@ -72,7 +79,7 @@ impl Dialler {
                     // The first attempt goes on, in case the server is far away.
                     attempt.abort();
                 }
-                attempts.push_back(dialling.spawn(Arc::clone(self).dial()));
+                attempts.push_back(dialling.spawn(self.lookups.scope(Arc::clone(self).dial())));
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
                 loop {
@@ -83,20 +90,28 @@ impl Dialler {
                             Err(error) if error.is_cancelled() && attempts.len() == DIALS => {}
                             Err(_) => return Err(NodeFault::unreachable("the runtime is ending")),
                         },
-                        () = &mut again => break,
+                        // A second look-up would be no faster.
+                        () = &mut again => match self.lookups.is_pending() {
+                            true => again.set(tokio::time::sleep(DIAL_AGAIN)),
+                            false => break,
+                        },
                     }
                 }
             }
         };
-        let silent = |_| {
-            Err(NodeFault::unreachable(match self.is_connected.load(Ordering::Relaxed) {
-                true => format!(
-                    "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
-                ),
-                false => format!("no connection within {CONNECT_TIMEOUT:?}"),
-            }))
-        };
-        tokio::time::timeout(CONNECT_TIMEOUT, in_time).await.unwrap_or_else(silent)
+        let mut in_time = pin!(in_time);
+        if let Some(dialled) = self.lookups.timeout(CONNECT_TIMEOUT, in_time.as_mut()).await {
+            return dialled;
+        }
+        Err(NodeFault::unreachable(match self.is_connected.load(Ordering::Relaxed) {
+            true => format!(
+                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
+            ),
+            false if self.lookups.is_pending() => {
+                format!("the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}")
+            }
+            false => format!("no connection within {CONNECT_TIMEOUT:?}"),
+        }))
     }
 
     /// Connects once, and asks the server who it is.
@@ -111,74 +126,77 @@ impl Dialler {
             }
             Target::Server(endpoint) => (endpoint, None),
         };
-        let (gone, is_gone) = watch::channel(false);
-        let first = FirstBytes::default();
-        let transport = connect(endpoint, &first).await;
-        let transport = transport.map_err(|error| {
-            let fault = socket_fault(&error, &first.read(), endpoint.has_tls(), account);
-            match (target, endpoint.host_and_port()) {
-                (Target::Watched(_), Some((host, port))) if fault.remedy().is_none() => {
-                    let message = format!("the sentinels name {host}:{port} as the primary, but {fault}");
-                    NodeFault::unreachable(message)
-                }
-                _ => fault,
-            }
+        let [server, replication, memory] = Facts::questions();
+        let questions = &[
+            server,
+            replication,
+            memory,
+            // A client that is about to end has no time for a second round trip with the source.
+            scripts::RELEASE.load(),
+            // A release must not overtake the `enter` that it undoes, while that is sent again with its source.
+            scripts::ENTER.load(),
+            // Requests travel together only by this script.
+            scripts::BATCH.load(),
+            // The first try on a far server has time for few round trips.
+            scripts::ACQUIRE_FENCED.load(),
+        ];
+        let probe = scripts::PROBE.by_source(&[["{}:redsync:none", "", ""]]);
+        let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
+        let greeting = Greeting { endpoint, login, account, questions, fallback: Some(&probe), on_connected };
+        let greeted = greeting.greet().await.map_err(|fault| match (target, endpoint.host_and_port()) {
+            (Target::Watched(_), Some((host, port))) if fault.remedy().is_none() => NodeFault::unreachable(
+                format!("the sentinels name {host}:{port} as the primary, but {fault}"),
+            ),
+            _ => fault,
         })?;
-        self.is_connected.store(true, Ordering::Relaxed);
-        // Without pushes, waiters ask the server.
-        let has_pushes = !self.lacks_hello.load(Ordering::Relaxed);
-        let (wire, driver) = Wire::new(transport, self.on_push(gone.clone()));
+        let Greeted { mut open, credentials, hello, answers, manner } = greeted;
+
+        let mut answers = answers.into_iter();
+        let mut info = [const { String::new() }; 3];
+        if manner == Manner::KeysOnly {
+            open.wire.refuse_commands_without_keys();
+        } else {
+            for (text, answer) in info.iter_mut().zip(&mut answers) {
+                *text = replies::text(Reply::read(answer, account))?;
+            }
+        }
+        if let Some(fault) = facts::no_store(&info[0]) {
+            return Err(fault);
+        }
+        // `None` if the server refuses INFO.
+        let mut facts = Facts::read(&info, Instant::now());
+        let mut abilities = Abilities::of(hello.as_ref(), facts.as_ref());
+        // A server that runs no scripts would grant a lease, and never release it.
+        let probed = match answers.next() {
+            answer if manner == Manner::KeysOnly => answer,
+            Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => {
+                Some(open.ask(&probe).await.map_err(|error| disconnect_before_use(&error))?)
+            }
+            _ => None,
+        };
+        abilities.needs_sources = probed.is_some();
+        if let Some(fault) = probed.and_then(|probed| no_scripts(&probed, account)) {
+            return Err(fault);
+        }
+        abilities.has_pushes &= self.harmful_subscriptions.load(Ordering::Relaxed) < HARMFUL_SUBSCRIPTIONS;
+        if !endpoint.is_verified() {
+            facts.get_or_insert_default().warn_unverified();
+        }
+
+        let (gone, is_gone) = watch::channel(false);
+        let Open { wire, driver } = open;
+        let driver = driver.with_pushes(self.on_push(abilities.is_whole, gone.clone()));
+        let logging_in =
+            log_in_again(login.clone(), self.address.label.clone(), Arc::clone(&wire), credentials);
         let driver = tokio::spawn(async move {
+            // A task of its own, because it runs a function of the program.
+            let _logging_in = logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
             driver.await;
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
-        let greetings: Vec<_> = login.commands(has_pushes).iter().map(|command| wire.send(command)).collect();
-        for greeting in greetings {
-            match greeting.await {
-                Ok(Value::Error(error)) if has_pushes && lacks_hello(&error) => {
-                    self.lacks_hello.store(true, Ordering::Relaxed);
-                    return Box::pin(self.dial()).await;
-                }
-                Ok(Value::Error(error)) => return Err(refused(error.code(), error.details(), account)),
-                Ok(_) => {}
-                Err(broken) if closed_silently(&broken, &first.read()) && speaks_tls(endpoint).await => {
-                    return Err(speaks_tls_fault());
-                }
-                Err(broken) => {
-                    return Err(connect_fault(&broken, &first.read(), endpoint.has_tls(), account));
-                }
-            }
-        }
         let ask = |command: Command| wire.send(&command);
-        // The release must not need a second round trip for its source: a client that is about to end has no
-        // time for it. If the user may not load scripts, EVAL does it later.
-        let [server, replication, memory] = Facts::questions();
-        let (server, replication, memory, release, ..) = tokio::join!(
-            ask(server),
-            ask(replication),
-            ask(memory),
-            ask(scripts::RELEASE.load()),
-            // Without this, a release could overtake the `enter` that it undoes, while that is sent again
-            // with its source.
-            ask(scripts::ENTER.load()),
-            // Requests travel together only by this script.
-            ask(scripts::BATCH.load()),
-        );
-        let text = |answer: Result<Value, Broken>| {
-            let value = answer.map_err(|error| disconnect_before_use(&error));
-            replies::text(value.and_then(|value| Reply::read(value, account)))
-        };
-        let answers = [text(server)?, text(replication)?, text(memory)?];
-        if let Some(fault) = facts::no_store(&answers[0]).or_else(|| no_scripts(&release, account)) {
-            return Err(fault);
-        }
-        // `None` if the server refuses INFO. Then its uptime is unknown.
-        let mut facts = Facts::read(&answers, Instant::now());
-        if !endpoint.is_verified() {
-            facts.iter_mut().for_each(Facts::warn_unverified);
-        }
-        let is_cluster = facts.as_ref().is_some_and(|facts| facts.is_cluster);
+        let is_cluster = abilities.is_cluster;
         let marker = match self.address.failover {
             Failover::Never => None,
             Failover::Possible(_) if facts.as_ref().is_some_and(Facts::is_replica) => {
@@ -209,18 +227,18 @@ impl Dialler {
                 Some(marker)
             }
         };
-        let connection = Connection::new(wire, driver, marker, has_pushes, facts.as_ref());
+        let connection = Connection::new(wire, driver, marker, abilities);
         Ok(Dialled { connection: Arc::new(connection), is_gone, facts })
     }
 
-    /// Returns what takes the server's messages. `gone` ends the connection.
-    fn on_push(&self, gone: watch::Sender<bool>) -> OnPush {
+    /// Returns what takes the server's messages. Unless they are `believed`, waiters confirm them. `gone` ends the connection.
+    fn on_push(&self, believed: bool, gone: watch::Sender<bool>) -> OnPush {
         let pushes = Arc::clone(&self.pushes);
         Box::new(move |push| match push {
             [Value::Text(kind), Value::Text(channel), Value::Text(payload)]
                 if matches!(&**kind, b"message" | b"smessage") =>
             {
-                pushes.message(&String::from_utf8_lossy(channel), payload);
+                pushes.message(&String::from_utf8_lossy(channel), payload, believed);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
@@ -228,3 +246,42 @@ impl Dialler {
         })
     }
 }
+
+/// Returns the work that logs an open connection in again whenever the credentials change. `None` if they cannot change.
+///
+/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. A refused login changes nothing
+/// on the server, so the connection goes on, and the client tries again.
+fn log_in_again(
+    login: Login,
+    node: String,
+    wire: Arc<Wire>,
+    mut used: Credentials,
+) -> Option<impl Future<Output = ()>> {
+    login.may_change().then_some(async move {
+        let mut is_failing = false;
+        loop {
+            tokio::time::sleep(CREDENTIALS_EVERY).await;
+            let logged_in = async {
+                let present = tokio::time::timeout(LOOKUP_TIMEOUT, login.present()).await;
+                let present =
+                    present.map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
+                if let Some(auth) = present.auth().filter(|_| present != used) {
+                    let reply = wire.send(&auth).await.map_err(|error| disconnect_before_use(&error))?;
+                    Reply::read(reply, &present.account())?;
+                    login.note_accepted(&present);
+                }
+                Ok(present)
+            };
+            match logged_in.await {
+                Ok(present) => (used, is_failing) = (present, false),
+                Err(fault) if !std::mem::replace(&mut is_failing, true) => {
+                    events::login_not_renewed(&node, &fault)
+                }
+                Err(_) => {}
+            }
+        }
+    })
+}
+
+/// How often an open connection reads credentials that may change.
+const CREDENTIALS_EVERY: Duration = Duration::from_secs(1);

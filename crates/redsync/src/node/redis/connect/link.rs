@@ -1,7 +1,7 @@
 //! The connection to one server, and its replacement.
 //!
 //! All requests of a node share one multiplexed RESP3 connection. One task connects at a time. Callers wait
-//! for it within their own deadlines, and fail fast while the server is known to be down. A connection is
+//! for it before their deadlines begin, and fail fast while the server is known to be down. A connection is
 //! replaced if it leaves requests unanswered, or if its server refuses to write and may have been demoted.
 //! This module never sends a request twice.
 
@@ -13,12 +13,17 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tokio::sync::watch;
 
+use crate::node::redis::client::Reply;
+use crate::node::redis::connect::abilities::Abilities;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover};
 use crate::node::redis::connect::connection::Connection;
-use crate::node::redis::connect::dial::{CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler};
-use crate::node::redis::faults::disconnect_fault;
+use crate::node::redis::connect::dial::{
+    CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, HARMFUL_SUBSCRIPTIONS,
+};
+use crate::node::redis::faults::{disconnect_fault, is_for_subscriptions_only};
 use crate::node::redis::pushes::Pushes;
+use crate::node::redis::replies;
 use crate::node::redis::servers::facts::{Facts, Seen};
 use crate::node::redis::servers::marker::Marker;
 use crate::node::redis::servers::rounds::Rounds;
@@ -29,6 +34,13 @@ use crate::{clock, events, protocol};
 
 /// How long a caller waits for a new connection to a server that was down: enough to reach a near one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
+
+/// After this long, a failed attempt to connect says nothing about the next one.
+const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
+
+/// A new connection to a known server may take this many times as long as the last one, and [`RECONNECT_GRACE`]. If it takes longer, the
+/// server probably hangs, and the deadline of the request begins.
+const RECONNECT_FACTOR: u32 = 3;
 
 /// After a failed attempt to connect, callers fail at once for this long. The pause doubles with each
 /// failure, with jitter.
@@ -41,6 +53,9 @@ const SILENCE: Duration = Duration::from_millis(40);
 /// After this many such requests in a row, the connection is replaced.
 const SILENT_REQUESTS: u32 = 2;
 
+/// One such request is enough if the connection was idle for this long. Load balancers and NAT forget idle connections silently.
+const IDLE: Duration = Duration::from_secs(1);
+
 /// A broken connection is replaced at once, up to this many times in a row, and in the long run this often.
 /// Some servers accept connections and break each.
 const REPLACED_AT_ONCE: u32 = 32;
@@ -49,6 +64,9 @@ const REPLACED_EVERY: Duration = Duration::from_millis(100);
 /// The error codes of a server that cannot write now: it is a replica, lacks its own replicas, or is loading
 /// data.
 pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS"];
+
+/// The code of a request that the server has refused because the connection has a subscription.
+pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 
 /// A connection is given up when its server refuses to write, because the name may lead to a new primary by
 /// now. If the next server refuses too, its connection lives at least this long. The minimum doubles with
@@ -82,6 +100,8 @@ pub(crate) struct Shared {
     replaced: Mutex<Option<Instant>>,
     /// How many connections in a row were given up because their server refused to write.
     demotions: AtomicU32,
+    /// How long the last successful attempt to connect took.
+    connected_in: Mutex<Option<Duration>>,
 }
 
 enum State {
@@ -113,7 +133,7 @@ impl Link {
             Box::new(Replicas { needed, link: Self::new(address, Arc::default()), rounds: Rounds::default() })
         });
         let dialler = Arc::new(Dialler::new(address, pushes));
-        let shared = Shared { dialler, state, seen, replaced, demotions };
+        let shared = Shared { dialler, state, seen, replaced, demotions, connected_in: Mutex::default() };
         Self { shared: Arc::new(shared), replicas }
     }
 
@@ -125,9 +145,29 @@ impl Link {
         }
     }
 
+    /// Returns what `read` finds in the abilities of the open connection, if there is one.
+    pub(crate) fn abilities<T>(&self, read: impl FnOnce(&Abilities) -> T) -> Option<T> {
+        match &*self.shared.state.lock() {
+            State::Up(live) => Some(read(&live.abilities)),
+            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
+        }
+    }
+
+    /// Waits for a connection for as long as a healthy server may need. The attempt goes on after that.
+    pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
+        let usual = *self.shared.connected_in.lock();
+        let Some(usual) = usual else { return self.connection().await.map(drop) };
+        let limit = (usual * RECONNECT_FACTOR + RECONNECT_GRACE).min(CONNECT_TIMEOUT);
+        match self.shared.dialler.lookups.timeout(limit, self.connection()).await {
+            Some(connected) => connected.map(drop),
+            None => Err(NodeFault::unreachable(format!("no new connection within {limit:.0?}"))),
+        }
+    }
+
     /// Returns the open connection, or waits for a new one.
     pub(crate) async fn connection(&self) -> Result<Arc<Connection>, NodeFault> {
         let mut has_tried = false;
+        let limit = || CONNECT_TIMEOUT + DIAL_AGAIN + self.shared.dialler.lookups.allowance();
         loop {
             let (mut connecting, failed) = {
                 let mut state = self.shared.state.lock();
@@ -139,7 +179,7 @@ impl Link {
                     // If the task's runtime has ended, the sender is gone. If that runtime stands still, the
                     // attempt exceeds its limit. Either way, this caller starts a new attempt.
                     State::Connecting { done, failed, since, .. }
-                        if done.has_changed().is_ok() && since.elapsed() < CONNECT_TIMEOUT + DIAL_AGAIN =>
+                        if done.has_changed().is_ok() && since.elapsed() < limit() =>
                     {
                         (done.clone(), failed.clone())
                     }
@@ -150,7 +190,9 @@ impl Link {
                     }
                     State::Idle | State::Down { .. } | State::Connecting { .. } => {
                         let (failed, failures) = match &*state {
-                            State::Down { fault, failures, .. } => (Some(fault.clone()), *failures),
+                            State::Down { fault, failures, retry_at } => {
+                                ((retry_at.elapsed() < FAILURE_FORGOTTEN).then(|| fault.clone()), *failures)
+                            }
                             _ => (None, 0),
                         };
                         let (finished, done) = watch::channel(());
@@ -165,7 +207,8 @@ impl Link {
             // An error means that the task is gone. The loop looks at the state again.
             let connected = connecting.changed();
             match failed {
-                None => _ = connected.await,
+                // The task's runtime may stand still.
+                None => _ = tokio::time::timeout(DIAL_AGAIN, connected).await,
                 Some(fault) => {
                     _ = tokio::time::timeout(RECONNECT_GRACE, connected).await.map_err(|_| fault)?;
                 }
@@ -176,7 +219,11 @@ impl Link {
 
 impl Shared {
     async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
+        let began = Instant::now();
         let connected = self.dialler.dial_until_answered().await;
+        if connected.is_ok() {
+            *self.connected_in.lock() = Some(began.elapsed());
+        }
         {
             let mut state = self.state.lock();
             // If this task stood still for long, another attempt has taken its place.
@@ -216,10 +263,11 @@ impl Shared {
         }
     }
 
-    /// Draws conclusions about the connection from a reply, or from the error in place of one.
+    /// Draws conclusions about the connection from the reply to a request of `since`, or from the error in place of one.
     pub(crate) fn heard(
         &self,
         live: &Arc<Connection>,
+        since: protocol::Instant,
         reply: Result<Value, Broken>,
     ) -> Result<Value, NodeFault> {
         match reply {
@@ -227,8 +275,16 @@ impl Shared {
                 if live.silent_requests.load(Ordering::Relaxed) > 0 {
                     live.silent_requests.store(0, Ordering::Relaxed);
                 }
-                if matches!(&value, Value::Error(error) if says_demoted(error)) {
-                    self.refused_to_write(live);
+                live.used.store(since.as_nanos(), Ordering::Relaxed);
+                match &value {
+                    Value::Error(error) if says_demoted(error) => self.refused_to_write(live),
+                    Value::Error(error) if is_for_subscriptions_only(error) => {
+                        self.dialler.harmful_subscriptions.store(HARMFUL_SUBSCRIPTIONS, Ordering::Relaxed);
+                        self.replace(live, None);
+                        let message = "it serves no locks on a connection with a subscription; waiters poll it from now on";
+                        return Err(NodeFault::refused(SUBSCRIBED, message));
+                    }
+                    _ => {}
                 }
                 Ok(value)
             }
@@ -245,7 +301,8 @@ impl Shared {
     pub(crate) fn unanswered(&self, live: &Arc<Connection>, since: protocol::Instant) {
         if clock::coarse_now().saturating_since(since) >= SILENCE {
             let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
-            if silent >= SILENT_REQUESTS {
+            let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
+            if silent >= SILENT_REQUESTS || since.saturating_since(used) >= IDLE {
                 self.replace(live, None);
             }
         }
@@ -327,17 +384,46 @@ impl Link {
         self.shared.dialler.address.failover != Failover::Never
     }
 
-    /// Returns how long the present server has certainly remembered every lease. `None` if the client has not connected yet.
-    pub(crate) fn uptime(&self) -> Option<Uptime> {
+    /// Returns how long the present server has certainly remembered every lease. `None` if the client has to connect or to ask for that.
+    pub(crate) fn known_uptime(&self) -> Option<Uptime> {
         if self.may_fail_over() {
-            return Some(self.live()?.marker.as_ref().map_or(Uptime::Unknown, Marker::uptime));
+            return self
+                .live()?
+                .marker
+                .as_ref()
+                .map(Marker::uptime)
+                .filter(|uptime| *uptime != Uptime::Unknown);
         }
         // The facts are known even if the connection has just broken.
-        let known = self.known_facts()?;
+        let known = self.known_facts().filter(|facts| facts.is_complete())?;
         if known.is_replica() {
             self.ask_again();
         }
-        Some(Uptime::AtLeast(known.uptime(Instant::now())))
+        (self.abilities(|abilities| abilities.is_whole) != Some(false)).then(|| known.uptime(Instant::now()))
+    }
+
+    /// As [`known_uptime`](Self::known_uptime), after connecting or asking.
+    pub(crate) async fn uptime(&self) -> Result<Uptime, NodeFault> {
+        let live = self.connection().await?;
+        if let Some(uptime) = self.known_uptime() {
+            return Ok(uptime);
+        }
+        if self.may_fail_over() {
+            return Err(NodeFault::disconnected("it has not shown since when it is the primary"));
+        }
+        if self.known_facts().is_none_or(|facts| facts.uptime(Instant::now()) == Uptime::Unknown) {
+            return Ok(Uptime::Unknown);
+        }
+        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the client asks each time.
+        let asked = live.wire.send_all(Facts::questions().each_ref());
+        let mut answers = [const { String::new() }; 3];
+        for (answer, reply) in answers.iter_mut().zip(asked) {
+            let value = self.shared.heard(&live, clock::coarse_now(), reply.await)?;
+            *answer = replies::text(Reply::read(value, self.account()))?;
+        }
+        let facts = Facts::read(&answers, Instant::now());
+        let facts = facts.ok_or_else(|| NodeFault::refused("INFO", "it does not answer INFO now"))?;
+        Ok(self.shared.seen.note_again(facts).uptime(Instant::now()))
     }
 
     /// Returns for how much longer another server may grant leases in this one's place. `None` if none can.

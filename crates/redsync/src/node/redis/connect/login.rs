@@ -1,8 +1,17 @@
-//! The login to a server.
+//! The login to a server, with credentials that may change.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, password_in};
+use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Command;
+use crate::node::{NodeFault, Remedy};
+use crate::sync::Mutex;
 
 /// A user, a password and a database: what a client says first on a connection.
 #[derive(Clone, Debug, Default)]
@@ -11,26 +20,86 @@ pub(crate) struct Login {
     pub(crate) password: Option<String>,
     /// A file with the password, which may change while the program runs.
     pub(crate) password_file: Option<PathBuf>,
+    /// The program's function for user and password, and the node's name for it. It overrides the three fields above.
+    pub(crate) function: Option<(CredentialsFn, String)>,
     pub(crate) database: u32,
     /// True if the client must not ask for RESP3.
     pub(crate) is_resp2: bool,
+    /// The changing credentials that a server last accepted. All connections of a node share them.
+    pub(crate) accepted: Arc<Mutex<Option<Credentials>>>,
 }
 
 impl Login {
-    /// The commands of the login. With `has_pushes`, the server may notify the client (RESP3).
-    pub(crate) fn commands(&self, has_pushes: bool) -> Vec<Command> {
-        let user = self.user.as_deref().unwrap_or("default");
-        let greeting = match (&self.password, has_pushes) {
-            (Some(password), true) => {
-                Some(Command::new("HELLO").number(3).arg("AUTH").arg(user).arg(password))
-            }
-            (None, true) => Some(Command::new("HELLO").number(3)),
-            // Servers before Redis 6 have no users.
-            (Some(password), false) if user == "default" => Some(Command::new("AUTH").arg(password)),
-            (Some(password), false) => Some(Command::new("AUTH").arg(user).arg(password)),
-            (None, false) => None,
+    /// True if the credentials may change.
+    pub(crate) const fn may_change(&self) -> bool {
+        self.password_file.is_some() || self.function.is_some()
+    }
+
+    /// Returns the credentials to try on a new connection: the present ones, and then those that were accepted last.
+    ///
+    /// A file may be half written, or ahead of the server, and a function may fail or hang. That must not cost a holder its lock.
+    pub(crate) async fn candidates(&self) -> Result<(Credentials, Option<Credentials>), NodeFault> {
+        let Some(accepted) = self.accepted.lock().clone() else {
+            return Ok((Lookups::wait_for(self.present()).await?, None));
         };
-        let select = (self.database != 0).then(|| Command::new("SELECT").number(self.database.into()));
-        greeting.into_iter().chain(select).collect()
+        Ok(match timeout(FETCH_TIMEOUT, self.present()).await {
+            Ok(Ok(present)) if present != accepted => (present, Some(accepted)),
+            _ => (accepted, None),
+        })
+    }
+
+    /// Calls the function, or reads the file.
+    pub(crate) async fn present(&self) -> Result<Credentials, NodeFault> {
+        if let Some((function, node)) = &self.function {
+            let failed =
+                |error| NodeFault::unreachable(format!("the function for credentials failed: {error}"));
+            return function.call(node).await.map_err(failed);
+        }
+        let user = self.user.clone();
+        let Some(path) = self.password_file.clone() else {
+            return Ok(Credentials { user, password: self.password.clone() });
+        };
+        match spawn_blocking(move || password_in(&path)).await {
+            Ok(Ok(password)) => Ok(Credentials { user, password: Some(password) }),
+            // The message leaves the path out, because a password may stand there by mistake.
+            Ok(Err(error)) => Err(NodeFault::unreachable(format!(
+                "cannot read the password from the file that password_file= names: {error}"
+            ))
+            .with_remedy(Remedy::Access)),
+            Err(_) => Err(NodeFault::unreachable("the runtime is ending")),
+        }
+    }
+
+    /// Records that a server has accepted `credentials`.
+    pub(crate) fn note_accepted(&self, credentials: &Credentials) {
+        if self.may_change() {
+            *self.accepted.lock() = Some(credentials.clone());
+        }
+    }
+
+    /// The command that selects the database, unless it is 0.
+    pub(crate) fn select(&self) -> Option<Command> {
+        (self.database != 0).then(|| Command::new("SELECT").number(self.database.into()))
     }
 }
+
+impl Credentials {
+    /// The command that logs in, and asks for RESP3.
+    pub(crate) fn hello(&self) -> Command {
+        let hello = Command::new("HELLO").number(3);
+        match &self.password {
+            Some(password) => hello.arg("AUTH").arg(self.user.as_deref().unwrap_or("default")).arg(password),
+            None => hello,
+        }
+    }
+
+    /// The command that only logs in. `None` without a password.
+    pub(crate) fn auth(&self) -> Option<Command> {
+        // Servers before Redis 6 and many proxies have no users.
+        let user = self.user.iter().filter(|user| *user != "default");
+        Some(user.chain([self.password.as_ref()?]).fold(Command::new("AUTH"), Command::arg))
+    }
+}
+
+/// How long a new connection waits for the present credentials, if it has earlier ones.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);

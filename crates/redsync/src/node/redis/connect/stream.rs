@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Transport;
 use crate::sync::Mutex;
 
@@ -88,7 +89,7 @@ pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
 
 /// Connects to the first of the name's addresses that answers.
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut addresses = tokio::net::lookup_host((host, port)).await?.take(MOST_ADDRESSES);
+    let mut addresses = Lookups::wait_for(tokio::net::lookup_host((host, port))).await?.take(MOST_ADDRESSES);
     let (first, second) = (addresses.next(), addresses.next());
     let stream = match (first, second) {
         (None, _) => return Err(io::Error::other("no address found for host")),

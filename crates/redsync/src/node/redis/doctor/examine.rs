@@ -9,17 +9,18 @@ use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::client::{Command, Reply};
+use crate::node::redis::connect::dial::HARMFUL_SUBSCRIPTIONS;
+use crate::node::redis::connect::link::SUBSCRIBED;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::faults::is_denied;
 use crate::node::redis::keys::Keys;
 use crate::node::redis::servers::cluster::Cluster;
 use crate::node::redis::servers::facts;
 use crate::node::redis::{RedisNode, Server, faults, replies};
-use crate::node::{ClientId, FaultKind, Node, NodeFault, Remedy};
-use crate::protocol::words::clean;
-use crate::protocol::words::in_words;
+use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
+use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Uptime, Withheld,
+    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime, Withheld,
 };
 
 /// What a server says about itself, and what it means for locks: the result of [`RedisNode::examine`].
@@ -69,7 +70,9 @@ impl RedisNode {
     ) -> Result<Examination, NodeFault> {
         let name =
             LockName::new("redsync-doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
-        let uptime = self.uptime(&name).await?;
+        self.connect(Some(&name)).await?;
+        // A server that does not show its marker says why below.
+        let uptime = self.uptime(&name).await.ok();
         let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
         let Shown { info, fsync, replicas_needed } = show(|command| self.execute(command)).await?;
         let mut findings = Vec::new();
@@ -80,6 +83,10 @@ impl RedisNode {
         } else {
             findings.extend(self.obstacle(&name).await?);
             findings.extend(slowness(round_trip, expiry));
+            findings.extend(self.cautious_path(&name, &info));
+            if !self.may_fail_over() {
+                findings.extend(unguarded_failover(&info));
+            }
             match &self.server {
                 Server::Cluster(cluster) => findings.extend(primaries(cluster).await?),
                 _ => findings.extend(unfit(&info, &replicas_needed)),
@@ -91,8 +98,10 @@ impl RedisNode {
             if self.may_fail_over() {
                 findings.extend(self.slow_failover(expiry, max_expiry.unwrap_or(expiry)).await);
             }
-            if restart_guard || self.may_fail_over() {
-                if let Some(withheld) = withheld(uptime, max_expiry.unwrap_or(expiry)) {
+            if restart_guard {
+                if let Some(withheld) =
+                    withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry.unwrap_or(expiry))
+                {
                     withheld_for = withheld.wait;
                     // A server that refuses its marker has said why already.
                     let is_explained = findings.iter().any(|finding| finding.severity == Severity::Error);
@@ -103,12 +112,15 @@ impl RedisNode {
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
-        let shown = |name| facts::field(&info, name).map(|value| clean(value, facts::SHOWN));
-        let valkey = shown("valkey_version").map(|version| format!("Valkey {version}"));
+        let shown = |name: &str| facts::field(&info, name).map(|value| clean(value, facts::SHOWN));
+        // Compatible servers also show the version of Redis that they imitate.
+        let server = ["Valkey", "Kvrocks", "Dragonfly", "Garnet", "Upstash", "Redis"]
+            .into_iter()
+            .find_map(|name| Some(format!("{name} {}", shown(&format!("{}_version", name.to_lowercase()))?)));
         Ok(Examination {
-            server: valkey.or_else(|| Some(format!("Redis {}", shown("redis_version")?))),
+            server,
             run_id: shown("run_id"),
-            uptime: shown("uptime_in_seconds").and_then(|up| up.parse().ok()).map(Duration::from_secs),
+            uptime: facts::uptime_in(&info),
             withheld_for,
             round_trip,
             clock_ahead_micros,
@@ -140,16 +152,20 @@ impl RedisNode {
         if let Some((message, fix)) = facts::replica(info) {
             return Ok(Some(Finding::new(Severity::Error, "replica", message).with_fix(fix)));
         }
-        if facts::field(info, "cluster_enabled") != Some("1") || matches!(self.server, Server::Cluster(_)) {
+        let is_cluster = facts::field(info, "cluster_enabled") == Some("1")
+            || matches!(&self.server, Server::Link(link) if link.abilities(|abilities| abilities.is_cluster) == Some(true));
+        if !is_cluster || matches!(self.server, Server::Cluster(_)) {
             return Ok(None);
         }
         let cluster = text(self.execute(Command::new("CLUSTER").arg("INFO")).await)?;
         let has_all_slots = facts::field(&cluster, "cluster_size") == Some("1")
             && facts::field(&cluster, "cluster_slots_ok") == Some("16384");
-        Ok((!has_all_slots).then(|| {
+        // A provider's proxy says that it is a cluster, and serves all slots.
+        let is_silent = facts::field(&cluster, "cluster_size").is_none();
+        Ok((!has_all_slots && !is_silent).then(|| {
             let message = "it is a member of a cluster, and keeps only some of the locks";
             let finding = Finding::new(Severity::Error, "cluster_member", message);
-            finding.with_fix(faults::INDEPENDENT).with_remedy(Remedy::Node)
+            finding.with_fix(faults::AS_CLUSTER).with_remedy(Remedy::Node)
         }))
     }
 
@@ -171,7 +187,10 @@ impl RedisNode {
         };
         let commands: Vec<String> = missing.into_iter().filter(|rule| rule.starts_with('+')).collect();
         if commands.is_empty() {
-            return self.silence(name).await;
+            return match self.failing_script(name).await? {
+                None => self.silence(name).await,
+                failing => Ok(failing),
+            };
         }
         let user = self.account().user();
         let message = format!("user {user} lacks permissions to take and release locks");
@@ -179,22 +198,71 @@ impl RedisNode {
         Ok(Some(finding.with_fix(format!("ACL SETUSER {user} {}", commands.join(" ")))))
     }
 
+    /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits otherwise.
+    async fn failing_script(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+        let nobody =
+            Token::from_text("@doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+        let claim = Claim::new(name.clone(), nobody, Expiry::MAX);
+        let released = self.release_lease(name, &claim.token, Succession::HandOver).await.map(drop);
+        match released.and(self.extend_lease(&claim, IfFree::Leave).await) {
+            // Key patterns of the user are no obstacle.
+            Err(fault) if fault.kind() == FaultKind::Refused => {
+                Ok((!is_denied(&fault)).then(|| fault.into()))
+            }
+            result => result.map(|_| None),
+        }
+    }
+
+    /// Finds that the server has not proved to be a whole Redis or Valkey, and says what that costs.
+    fn cautious_path(&self, name: &LockName, info: &str) -> Option<Finding> {
+        let (is_whole, has_pushes) =
+            self.abilities(name, |abilities| (abilities.is_whole, abilities.has_pushes));
+        if is_whole || matches!(self.server, Server::Client { .. }) {
+            return None;
+        }
+        let fields = [("run_id", "a run id"), ("master_replid", "a replication id")];
+        let hidden =
+            fields.into_iter().filter(|(field, _)| facts::field(info, field).is_none()).map(|(_, what)| what);
+        let mut lacks: Vec<&str> = match info {
+            "" => vec!["INFO"],
+            _ => hidden.chain(facts::uptime_in(info).is_none().then_some("an uptime")).collect(),
+        };
+        lacks.extend((!has_pushes).then_some("RESP3"));
+        let lacks =
+            if lacks.is_empty() { String::new() } else { format!(" (it lacks {})", lacks.join(", ")) };
+        let unseen =
+            if info.is_empty() { ", and redsync cannot see restarts, replicas or eviction" } else { "" };
+        let message =
+            format!("it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}");
+        Some(Finding::new(Severity::Note, "cautious", message))
+    }
+
     /// Finds what keeps the server from notifying waiters.
     async fn silence(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
         // One for the whole process, so that a program that examines its nodes often has only one subscription.
         static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
-        let contact = self.contact(&CLIENT, name).await?;
-        let user = self.account().user();
+        // The connection may end at the subscription, twice. Then the node does without.
+        let mut contact = self.contact(&CLIENT, name).await;
+        for _ in 0..HARMFUL_SUBSCRIPTIONS {
+            contact = if contact.is_err() { self.contact(&CLIENT, name).await } else { contact };
+        }
+        let (contact, user) = (contact?, self.account().user());
         let Some((kind, channel)) = contact.split_at_checked(1) else {
             let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
-            let fix = format!("ACL SETUSER {user} +subscribe &redsync:grants:*");
-            return Ok(Some(Finding::new(Severity::Note, "no_subscription", message).with_fix(fix)));
+            let finding = Finding::new(Severity::Note, "no_subscription", message);
+            return Ok(Some(match self.abilities(name, |abilities| abilities.has_pushes) {
+                true => finding.with_fix(format!("ACL SETUSER {user} +subscribe &redsync:grants:*")),
+                false => finding,
+            }));
         };
         let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
         let message = "it does not notify waiters, so they get a free lock up to a third of its expiry late";
         let finding = Finding::new(Severity::Warning, "no_notification", message);
         match self.execute(Command::new(publish).arg(channel).arg("")).await {
             Ok(Reply::Int(1..)) => Ok(None),
+            // Waiters poll such a server, too.
+            Ok(_) if !self.abilities(name, |abilities| abilities.is_whole) => Ok(None),
+            Err(fault) if fault.code() == Some(SUBSCRIBED) => Box::pin(self.silence(name)).await,
             Err(fault) if is_denied(&fault) => {
                 let fix = format!("ACL SETUSER {user} +publish &redsync:grants:*");
                 Ok(Some(finding.with_fix(fix)))
@@ -267,16 +335,16 @@ fn half_in_micros(duration: Duration) -> i64 {
 }
 
 fn slowness(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
-    // A program's first request also opens the connection, which takes about three round trips more.
-    const WITH_CONNECTING: u32 = 4;
+    // A request may have to subscribe, or to send a script's source.
+    const ROUND_TRIPS: u32 = 3;
     let limit = RequestTimeout::of(expiry, TimeoutFactor::default()).as_duration();
     let severity = match () {
         () if round_trip >= limit => Severity::Error,
-        () if round_trip.saturating_mul(WITH_CONNECTING) >= limit => Severity::Warning,
+        () if round_trip.saturating_mul(ROUND_TRIPS) >= limit => Severity::Warning,
         () => return None,
     };
     let message = format!(
-        "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, connecting included"
+        "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, and some need {ROUND_TRIPS} round trips"
     );
     Some(Finding::new(severity, "slow", message).with_fix("use a larger timeout factor or a longer expiry"))
 }
@@ -297,9 +365,18 @@ fn restarted(withheld: Withheld) -> Finding {
         None => {
             let message = "it does not report its uptime, so its vote does not count";
             let finding = Finding::new(Severity::Error, "unknown_uptime", message);
-            finding.with_fix("permit INFO, or turn the restart guard off")
+            let fix = "permit INFO, or pass --restart-guard off, which risks a second holder after a server has restarted";
+            finding.with_fix(fix).with_remedy(Remedy::Node)
         }
     }
+}
+
+/// Finds replicas that may take over an address whose URL does not allow for that.
+fn unguarded_failover(info: &str) -> Option<Finding> {
+    facts::field(info, "connected_slaves").filter(|count| *count != "0")?;
+    let message = "it has replicas: if one takes over this address, it may grant a lock that is still held";
+    let fix = "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://";
+    Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
 }
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
@@ -401,11 +478,11 @@ mod tests {
     }
 
     #[test]
-    fn the_first_request_needs_time_to_connect() {
+    fn a_request_needs_time_for_several_round_trips() {
         let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
         let severity =
             |millis| slowness(Duration::from_millis(millis), expiry).map(|finding| finding.severity);
-        assert_eq!([99, 100, 399].map(severity), [None, Some(Severity::Warning), Some(Severity::Warning)]);
+        assert_eq!([133, 134, 399].map(severity), [None, Some(Severity::Warning), Some(Severity::Warning)]);
         assert_eq!(severity(400), Some(Severity::Error));
     }
 }

@@ -8,10 +8,10 @@
 -- ARGV[3]  the proposed fence
 -- ARGV[4]  retention of the fence counter, milliseconds
 -- Reply    the fence counter: granted; {holder's token, milliseconds left or -1}: taken
--- Called by RedisNode::acquire, after fence.lua.
+-- Called by RedisNode::acquire, after clock.lua and fence.lua.
 local call, lease, key = redis.call, KEYS[1], KEYS[2]
 -- The user may lack this permission. A script that fails later keeps the changes that it has made.
-local now = now_micros()
+local now = now_micros(key)
 local is_new, fence, text = call('SET', lease, ARGV[1], 'NX', 'PX', ARGV[2]), 0, nil
 if not is_new then
   local holder = call('GET', lease)
@@ -29,7 +29,7 @@ if not is_fence(fence) then
   end
   return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is no number, or at its end')
 end
-call('SET', key, text or fence, 'PX', ARGV[4])
+call('SET', key, text or string.format('%.0f', fence), 'PX', ARGV[4])
 -- A delayed request must not shorten a lease that was extended since.
 if not is_new and call('PTTL', lease) < tonumber(ARGV[2]) then
   call('PEXPIRE', lease, ARGV[2])

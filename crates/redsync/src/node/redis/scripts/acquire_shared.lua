@@ -1,7 +1,7 @@
 -- Grants a reader a lease if the name is free, or if others read and nobody waits. If this reader already has a lease, restarts its
 -- expiry.
 --
--- KEYS     as in place.lua, and the set of readers' leases
+-- KEYS     as in place.lua
 -- ARGV[1]  token
 -- ARGV[2]  expiry, milliseconds
 -- ARGV[3]  the proposed fence, or 0
@@ -10,7 +10,7 @@
 --          0: more waiters may be dead, and the client calls again
 -- Called by RedisNode::acquire.
 local token, expiry = ARGV[1], ARGV[2]
-local now = now_micros()
+local now = now_micros(FENCE)
 local holder = redis.call('GET', LEASE)
 local is_read = holder == READERS
 local ends = is_read and reads_until(token, now)
@@ -32,7 +32,7 @@ if ARGV[3] ~= '0' then
   if not is_fence(fence) then
     return redis.error_reply('FENCE the counter in ' .. FENCE .. ' cannot be raised: it is no number, or at its end')
   end
-  redis.call('SET', FENCE, fence, 'PX', ARGV[4])
+  redis.call('SET', FENCE, string.format('%.0f', fence), 'PX', ARGV[4])
 end
 -- A delayed request must not shorten a lease that was extended since.
 if not ends or ends < now + expiry * 1000 then

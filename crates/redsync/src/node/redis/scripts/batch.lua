@@ -1,17 +1,18 @@
 -- Carries out the requests of many callers, as long as each takes its most frequent course. Any other request changes nothing, and
 -- its caller sends it alone.
 --
--- ARGV   for each request: its kind, the lease, the token, and for
---        f  acquire a fence:  expiry in milliseconds, the fence counter's key, the proposed fence, its retention in milliseconds
+-- KEYS   for each request: the lease, and for f and x the fence counter, for r the queue
+-- ARGV   for each request: its kind, the token, and for
+--        f  acquire a fence:  expiry in milliseconds, the proposed fence, its retention in milliseconds
 --        e  extend:           expiry
---        x  extend a fence:   expiry, the fence counter's key, the fence, retention
---        r  release:          the queue's key
+--        x  extend a fence:   expiry, the fence, retention
+--        r  release:          nothing more
 -- Reply  for each request: nil: send it alone; {holder's token, milliseconds left or -1}: another token has the lease;
 --        a number: done. For f the number is the fence counter, for x minus the counter.
--- Called by RedisNode::together, after fence.lua. It names no KEYS, because it never runs on a cluster.
+-- Called by RedisNode::together, after fence.lua.
 --
 -- Each command is a pcall. So the failure of one request does not affect the others.
-local call, replies, at, now = redis.pcall, {}, 1, nil
+local call, replies, at, at_key, now = redis.pcall, {}, 1, 1, nil
 
 local function taken(lease, token)
   local holder = call('GET', lease)
@@ -19,21 +20,23 @@ local function taken(lease, token)
 end
 
 while ARGV[at] do
-  local kind, lease, token, last = ARGV[at], ARGV[at + 1], ARGV[at + 2], ARGV[at + 3]
+  local kind, token, lease, key = ARGV[at], ARGV[at + 1], KEYS[at_key], KEYS[at_key + 1]
   local reply = false
   if kind == 'r' then
-    if call('GET', lease) == token and call('ZCARD', last) == 0 and call('DEL', lease) == 1 then
+    at, at_key = at + 2, at_key + 2
+    if call('GET', lease) == token and call('ZCARD', key) == 0 and call('DEL', lease) == 1 then
       reply = 1
     end
   elseif kind == 'e' then
-    reply = call('GET', lease) == token and call('PEXPIRE', lease, last) == 1 and 1 or false
+    reply = call('GET', lease) == token and call('PEXPIRE', lease, ARGV[at + 2]) == 1 and 1 or false
+    at, at_key = at + 3, at_key + 1
   else
-    local key, proposal, retention = ARGV[at + 4], ARGV[at + 5], ARGV[at + 6]
-    at = at + 3
+    local expiry, proposal, retention = ARGV[at + 2], ARGV[at + 3], ARGV[at + 4]
+    at, at_key = at + 5, at_key + 2
     if kind == 'x' then
       local counter = counter_at(key)
       if is_fence(counter) and counter >= tonumber(proposal) and call('GET', lease) == token
-        and call('PEXPIRE', key, retention) == 1 and call('PEXPIRE', lease, last) == 1 then
+        and call('PEXPIRE', key, retention) == 1 and call('PEXPIRE', lease, expiry) == 1 then
         reply = -counter
       end
     else
@@ -46,7 +49,7 @@ while ARGV[at] do
         fence, text = next_fence(key, proposal, now)
       end
       if is_fence(fence) then
-        local set = call('SET', lease, token, 'NX', 'PX', last)
+        local set = call('SET', lease, token, 'NX', 'PX', expiry)
         if not set then
           reply = taken(lease, token)
         elseif set.ok then
@@ -61,6 +64,5 @@ while ARGV[at] do
     end
   end
   replies[#replies + 1] = reply
-  at = at + 4
 end
 return replies

@@ -1,7 +1,7 @@
 -- Queues tokens, or renews their places. If the name is then free, grants it to the first live waiter.
 -- A token that already has the lease keeps it, and its expiry restarts. Or it yields: the lease ends, and it is queued.
 --
--- KEYS     as in place.lua; for a reader, also the set of readers' leases
+-- KEYS     as in place.lua
 -- ARGV[1]  contact
 -- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease
 -- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0, retention of the
@@ -10,7 +10,9 @@
 --          The number is the position in the queue, from 1. For the holder, it is 0, or with a fence, minus the counter.
 --          1: more waiters may be dead, or may get the lease; the client calls again. Unless readers have the lease, the
 --          name is free meanwhile.
--- Called by RedisNode::enter and RedisNode::yield_lease, after enter_taken.lua, which has read the clock and the holder.
+-- Called by RedisNode::enter and RedisNode::yield_lease, after enter_taken.lua, which has read the holder, and the clock
+-- if the server permits TIME.
+now = now or now_micros(FENCE)
 local yields = ARGV[2] == '1'
 local asking, has_value = {}, holder
 for i = 3, #ARGV, 6 do

@@ -3,8 +3,8 @@
 --
 -- A fast path: it precedes fence.lua, readers.lua and queue.lua, because to define their functions costs the server a fifth of
 -- this request (docs/decisions.md#fast-paths).
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
+local time = redis.pcall('TIME')
+local now = time[1] and time[1] * 1000000 + time[2]
 local holder = redis.call('GET', LEASE)
 
 -- Queues the token ARGV[i], or renews its place.
@@ -28,7 +28,7 @@ end
 
 -- Readers share a lease with this value, as in readers.lua.
 local is_read = holder == '0000000000000000000000000000000000000000@readers'
-if holder and not is_read and #ARGV == 8 and holder ~= ARGV[3] then
+if now and holder and not is_read and #ARGV == 8 and holder ~= ARGV[3] then
   join(3)
   -- Another program may keep a longer value under this name. No token is longer.
   return {string.sub(holder, 1, 512), redis.call('PTTL', LEASE), now, position(ARGV[3])}

@@ -5,9 +5,9 @@
 -- KEYS[3]  the fence counter; missing without a fence
 -- ARGV     as in extend.lua. For a reader, a name that others read is free.
 -- Reply    as in extend.lua
--- Called by RedisNode::extend, after fence.lua and readers.lua.
+-- Called by RedisNode::extend, after clock.lua, fence.lua and readers.lua.
 local token = ARGV[1]
-local now = now_micros()
+local now = now_micros(KEYS[3] or KEYS[1])
 local holder = redis.call('GET', KEYS[1])
 local is_read = holder == READERS
 -- A client of an earlier version hands the lease over to one reader alone.

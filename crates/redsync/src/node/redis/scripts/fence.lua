@@ -1,11 +1,5 @@
 -- How a node counts fences, as Fence::count in redsync-proto does. Precedes the scripts that grant leases.
 
--- This server's clock in microseconds. Lua represents such numbers exactly, but tostring rounds them.
-local function now_micros()
-  local time = redis.call('TIME')
-  return time[1] * 1000000 + time[2]
-end
-
 local function is_fence(number)
   return number and number >= 1 and number <= 9007199254740991
 end

@@ -11,9 +11,9 @@ local holder = redis.call('GET', LEASE)
 -- that this is none.
 local reply = {holder and string.sub(holder, 1, 513), redis.call('PTTL', LEASE), math.ceil(redis.call('ZCARD', QUEUE) / 2)}
 reply[#reply + 1] = counter_at(FENCE) or 0
--- The user may lack this permission, and still look at locks.
-local time = redis.pcall('TIME')
-local now = time[1] and time[1] * 1000000 + time[2] or 0
+-- The user may lack the permissions for this, and still look at locks.
+local has_clock, now = pcall(now_micros, FENCE)
+now = has_clock and now or 0
 reply[#reply + 1] = now
 local readers = {}
 if holder == READERS and now > 0 then
@@ -30,7 +30,8 @@ for i = 1, #members, 2 do
   if not token or not waiter_in(members[i], token) then
     token = members[i]
     reply[#reply + 1] = token
-    reply[#reply + 1] = members[i + 1]
+    -- Some servers give scripts a score as a number.
+    reply[#reply + 1] = string.format('%.0f', tonumber(members[i + 1]))
   end
 end
 return reply

@@ -23,7 +23,7 @@ for i = 1, #KEYS, 3 do
       local members = is_beside and redis.pcall('ZCARD', KEYS[i + 1])
       local waiting = type(members) == 'number' and math.ceil(members / 2) or 0
       local counter = is_beside and counter_at(KEYS[i + 2]) or 0
-      for _, part in ipairs({(i + 2) / 3, holder, left, waiting, counter}) do
+      for _, part in ipairs({math.floor((i + 2) / 3), holder, left, waiting, counter}) do
         reply[#reply + 1] = part
       end
     end

@@ -1,4 +1,7 @@
 //! The scripts that run on the server. Each `.lua` file has a header with its keys, arguments and reply.
+//!
+//! Each script declares every key that it uses, the lease first: proxies choose the shard by it, and Dragonfly refuses other keys. Each
+//! works in Lua 5.1 and 5.4, and takes a score as a text or as a number.
 
 use std::sync::LazyLock;
 
@@ -22,17 +25,18 @@ macro_rules! scripts {
 
 scripts! {
     ACQUIRE, Grants: "acquire";
-    ACQUIRE_FENCED, Grants: "fence" "acquire_fenced";
-    ACQUIRE_SHARED, Grants: "fence" "readers" "place" "queue" "acquire_shared";
+    ACQUIRE_FENCED, Grants: "clock" "fence" "acquire_fenced";
+    ACQUIRE_SHARED, Grants: "clock" "fence" "readers" "place" "queue" "acquire_shared";
     BATCH, Grants: "fence" "batch";
-    ENTER, Queues: "place" "enter_taken" "fence" "readers" "queue" "enter";
+    ENTER, Queues: "place" "enter_taken" "clock" "fence" "readers" "queue" "enter";
     EXTEND, Grants: "fence" "raise" "extend";
-    EXTEND_SHARED, Grants: "fence" "raise" "readers" "extend_shared";
-    RELEASE, None: "release_alone" "fence" "readers" "place" "queue" "release";
-    RELEASE_SHARED, None: "release_shared" "fence" "readers" "place" "queue" "release";
-    INSPECT, None: "fence" "readers" "place" "inspect";
-    PERMITTED, None: "permitted";
+    EXTEND_SHARED, Grants: "clock" "fence" "raise" "readers" "extend_shared";
+    RELEASE, None: "release_alone" "clock" "fence" "readers" "place" "queue" "release";
+    RELEASE_SHARED, None: "release_shared" "clock" "fence" "readers" "place" "queue" "release";
+    INSPECT, None: "clock" "fence" "readers" "place" "inspect";
     LIST, None: "fence" "list";
+    SPREAD, None: "spread";
+    PROBE, None: "probe";
 }
 
 impl Script {
@@ -46,6 +50,12 @@ impl Script {
     /// Loads the script into the server's cache without running it.
     pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)
+    }
+
+    /// The beginning of a call, before the number of keys.
+    pub(crate) fn head(&self, needs_source: bool) -> Command {
+        let (verb, script) = if needs_source { ("EVAL", &self.source) } else { ("EVALSHA", &self.hash) };
+        Command::with_room(verb, 2, script.len()).arg(script)
     }
 
     /// Runs the cached script on `keys`. The caller adds the arguments.

@@ -10,6 +10,7 @@
 --            retention  how long to keep the fence counter, milliseconds
 --            contact    the waiter's channel after a P (for PUBLISH) or an S (for SPUBLISH); empty without one
 -- KEYS[3]  the fence counter
+-- KEYS[4]  the set of readers' leases; see readers.lua
 local LEASE, QUEUE, FENCE = KEYS[1], KEYS[2], KEYS[3]
 
 -- Returns deadline, round, expiry, fence, retention and contact, if `member` is the place of `token`.

@@ -4,10 +4,8 @@
 -- While anybody reads, the value of the lease is READERS, and the lease expires with the last reader's. One more key is a sorted
 -- set, ENDS: each reader's token, with the end of its own lease in microseconds of this server's clock. It also has the member
 -- COUNTED, with the score 0, if a reader's grant has raised the fence counter since the first of them got the lease.
---
--- The name of ENDS follows from that of the queue. So a client that does not read sends no more keys than it needs.
 local READERS = '0000000000000000000000000000000000000000@readers'
-local ENDS = string.match(KEYS[2], '.*:') .. 'readers'
+local ENDS = KEYS[4] or KEYS[2]
 local COUNTED = 'counted'
 
 -- Returns true if the token is of a reader, as Token::is_shared in redsync-proto does. Ignores the letters of later versions.

@@ -1,7 +1,7 @@
 -- Ends the lease if this token has it, and hands it over to the first live waiter. Removes the token from the queue, too.
 -- Another token's lease stays as it is. If the name is free, the first live waiter gets it.
 --
--- KEYS     as in place.lua; for a reader, also the set of readers' leases
+-- KEYS     as in place.lua
 -- ARGV[1]  token
 -- ARGV[2]  missing: hand the lease over; 'barging': free the name, and notify the first live waiter
 -- Reply    1: released; 2: the token had no lease, and has left the queue; 0: it had neither;
@@ -20,7 +20,7 @@ if holder ~= token then
   end
 end
 -- The user may lack this permission. A script that fails later keeps the changes that it has made.
-local now = now_micros()
+local now = now_micros(FENCE)
 if holder == token then
   leave(token)
 end

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::redis::client::Command;
-use crate::node::{NodeFault, Remedy};
+use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
-/// What a server said about itself at one moment.
-#[derive(Clone, Debug)]
+/// What a server said about itself at one moment. Providers and compatible servers leave out any of it.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
-    /// A new one for each start of the server.
+    /// A new one for each start of the server. Empty if it is unknown.
     run_id: String,
     /// The id of the server's data history. A promotion begins a new history.
     replication_id: String,
@@ -25,7 +25,7 @@ pub(crate) struct Facts {
     has_former_history: bool,
     /// The latest possible start of the server. The runtime's clock stops during suspend, which only makes
     /// the server look younger.
-    started: Instant,
+    started: Option<Instant>,
     /// When the client first saw this server in the place of another, or promoted.
     took_over: Option<Instant>,
     has_replicas: bool,
@@ -41,15 +41,17 @@ impl Facts {
     }
 
     /// Reads the replies to [`questions`](Self::questions), all of which had arrived at `now`. `None` if the
-    /// server does not show its uptime.
+    /// server has refused them all.
     pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
         let [server, replication, memory] = answers;
-        let uptime: u64 = field(server, "uptime_in_seconds")?.parse().ok()?;
+        if answers.iter().all(String::is_empty) {
+            return None;
+        }
         let replication_id = field(replication, "master_replid").unwrap_or_default();
         // Zeros mean that there was none.
         let former = field(replication, "master_replid2").unwrap_or_default();
         Some(Self {
-            run_id: field(server, "run_id")?.to_owned(),
+            run_id: field(server, "run_id").unwrap_or_default().to_owned(),
             replication_id: replication_id.to_owned(),
             is_replica: field(replication, "role") == Some("slave"),
             // Valkey has its own name for this field.
@@ -60,9 +62,10 @@ impl Facts {
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its start and
             // the time in whole seconds, so its uptime may be up to one second too long.
-            started: now
-                .checked_sub(Duration::from_secs(uptime.saturating_sub(1)))
-                .unwrap_or_else(|| earliest(now)),
+            started: uptime_in(server).map(|uptime| {
+                now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
+                    .unwrap_or_else(|| earliest(now))
+            }),
             took_over: None,
             has_replicas: field(replication, "connected_slaves").is_some_and(|number| number != "0"),
             // The server shows this field if min-replicas-to-write is set.
@@ -78,27 +81,39 @@ impl Facts {
     /// leases that were granted before.
     fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
-        if self.run_id != earlier.run_id {
+        let is_same_run = match (self.run_id.is_empty(), self.started, earlier.started) {
+            // Without a run id, only the time of its start tells one run from another.
+            (true, Some(a), Some(b)) => earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START,
+            _ => self.run_id == earlier.run_id,
+        };
+        if !is_same_run {
             // A server that restarted here began after it was last alive. One that claims to be older is
             // another server, or its clock was set ahead and its uptime is wrong.
-            let is_restarted = self.started >= alive && !is_promoted && !self.has_former_history;
+            let is_restarted = self.started >= Some(alive) && !is_promoted && !self.has_former_history;
             self.took_over = (!is_restarted).then_some(now);
         } else if is_promoted || self.replication_id != earlier.replication_id {
             self.took_over = Some(now);
         } else {
-            // Both bounds are right. The earlier one is closer.
-            self.started = self.started.min(earlier.started);
+            if !self.run_id.is_empty() && earlier.started.is_some() {
+                // Both bounds are right. The earlier one is closer.
+                self.started = self.started.min(earlier.started);
+            }
             self.took_over = earlier.took_over;
         }
         self
     }
 
     /// Returns for how long the server has certainly remembered every lease that was granted in its place.
-    pub(crate) fn uptime(&self, now: Instant) -> Duration {
+    pub(crate) fn uptime(&self, now: Instant) -> Uptime {
+        let Some(started) = self.started else { return Uptime::Unknown };
         // A replica grants nothing, so a grant means that it was promoted a moment ago.
-        let since =
-            if self.is_replica { now } else { self.took_over.unwrap_or(self.started).max(self.started) };
-        now.saturating_duration_since(since)
+        let since = if self.is_replica { now } else { self.took_over.unwrap_or(started).max(started) };
+        Uptime::AtLeast(now.saturating_duration_since(since))
+    }
+
+    /// True if the server shows all that a Redis or Valkey shows of its identity.
+    pub(crate) const fn is_complete(&self) -> bool {
+        !self.run_id.is_empty() && !self.replication_id.is_empty() && self.started.is_some()
     }
 
     pub(crate) fn run_id(&self) -> &str {
@@ -179,6 +194,12 @@ impl Seen {
         history.last.clone()
     }
 
+    /// Records what the server says when it is asked again on the same connection. The warnings of the connection stay.
+    pub(crate) fn note_again(&self, mut facts: Facts) -> Arc<Facts> {
+        self.last().inspect(|last| facts.health_warnings.clone_from(&last.health_warnings));
+        self.note(Some(facts)).unwrap_or_default()
+    }
+
     /// Records the end of the connection. The server may have been alive until now.
     pub(crate) fn note_end(&self) {
         let mut history = self.0.lock();
@@ -202,6 +223,18 @@ pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
         .with_remedy(Remedy::Node)
     })
 }
+
+/// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.
+///
+/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted server would seem old enough to vote.
+pub(crate) fn uptime_in(server: &str) -> Option<Duration> {
+    const THIRTY_YEARS: u64 = 30 * 365 * 24 * 3_600;
+    let seconds = field(server, "uptime_in_seconds")?.parse().ok()?;
+    (seconds < THIRTY_YEARS).then(|| Duration::from_secs(seconds))
+}
+
+/// Two readings of one server's start differ by less: it counts in whole seconds, and its reply takes time.
+const SAME_START: Duration = Duration::from_secs(3);
 
 /// Returns the earliest instant that this machine can represent, for a server that has been up for longer.
 pub(crate) fn earliest(now: Instant) -> Instant {
@@ -237,7 +270,8 @@ pub(crate) fn replica(replication: &str) -> Option<(String, &'static str)> {
 
 /// If the server may evict keys, returns what that means, and what to do.
 pub(crate) fn eviction(memory: &str) -> Option<(String, &'static str)> {
-    let is_limited = field(memory, "maxmemory").is_some_and(|limit| limit != "0");
+    // A provider that hides the limit has one.
+    let is_limited = field(memory, "maxmemory") != Some("0");
     let policy = field(memory, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
     let policy = clean(policy, SHOWN);
     let what = format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
@@ -256,6 +290,13 @@ mod tests {
         Facts::read(&[server, replication, String::new()], now).unwrap()
     }
 
+    impl Facts {
+        fn age(&self, now: Instant) -> Duration {
+            let Uptime::AtLeast(uptime) = self.uptime(now) else { panic!("its uptime is unknown") };
+            uptime
+        }
+    }
+
     /// An instant far enough from the machine's start to subtract from.
     fn now() -> Instant {
         Instant::now() + Duration::from_secs(1_000)
@@ -264,21 +305,34 @@ mod tests {
     #[test]
     fn whole_seconds_are_counted_conservatively() {
         let now = now();
-        assert_eq!(facts("a", 0, "master", now).uptime(now), Duration::ZERO);
-        assert_eq!(facts("a", 1, "master", now).uptime(now), Duration::ZERO);
-        assert_eq!(facts("a", 10, "master", now).uptime(now + SECOND / 2), 9 * SECOND + SECOND / 2);
+        assert_eq!(facts("a", 0, "master", now).age(now), Duration::ZERO);
+        assert_eq!(facts("a", 1, "master", now).age(now), Duration::ZERO);
+        assert_eq!(facts("a", 10, "master", now).age(now + SECOND / 2), 9 * SECOND + SECOND / 2);
     }
 
     #[test]
-    fn an_extreme_uptime_does_not_overflow() {
+    fn an_uptime_from_before_this_machine_started_does_not_overflow() {
         let now = now();
-        assert!(facts("a", u64::MAX, "master", now).uptime(now) >= 1_000 * SECOND);
+        assert!(facts("a", 900_000_000, "master", now).age(now) >= 1_000 * SECOND);
     }
 
     #[test]
-    fn a_server_without_an_uptime_has_no_facts() {
+    fn an_uptime_that_is_missing_or_cannot_be_true_is_unknown() {
         let answers = ["run_id:a\r\n".into(), String::new(), String::new()];
-        assert!(Facts::read(&answers, now()).is_none());
+        assert_eq!(Facts::read(&answers, now()).unwrap().uptime(now()), Uptime::Unknown);
+        for seconds in [1_798_000_000, u64::MAX] {
+            assert_eq!(facts("a", seconds, "master", now()).uptime(now()), Uptime::Unknown);
+        }
+    }
+
+    #[test]
+    fn without_a_run_id_the_start_tells_one_server_from_another() {
+        let (first, seen) = (now(), now() + 10 * SECOND);
+        let earlier = facts("", 500, "master", first);
+        let next = |uptime| facts("", uptime, "master", seen).after(&earlier, first, seen).age(seen);
+        assert_eq!(next(510), 509 * SECOND, "the same server");
+        assert_eq!(next(5), 4 * SECOND, "it has restarted");
+        assert_eq!([next(100), next(900)], [Duration::ZERO; 2], "another one has taken its place");
     }
 
     #[test]
@@ -287,7 +341,7 @@ mod tests {
         let earlier = facts("a", 10, "master", first);
         // The second uptime alone is rounded down, and would make the server look younger.
         let again = facts("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
-        assert_eq!(again.uptime(first + SECOND), 10 * SECOND);
+        assert_eq!(again.age(first + SECOND), 10 * SECOND);
     }
 
     #[test]
@@ -296,7 +350,7 @@ mod tests {
         let earlier = facts("a", 500, "master", died - 100 * SECOND);
         let seen = died + 10 * SECOND;
         let restarted = facts("b", 9, "master", seen).after(&earlier, died, seen);
-        assert_eq!(restarted.uptime(seen), 8 * SECOND);
+        assert_eq!(restarted.age(seen), 8 * SECOND);
     }
 
     #[test]
@@ -305,7 +359,7 @@ mod tests {
         let earlier = facts("a", 500, "master", died - 100 * SECOND);
         let seen = died + 10 * SECOND;
         let another = facts("b", 900, "master", seen).after(&earlier, died, seen);
-        assert_eq!(another.uptime(seen), Duration::ZERO);
+        assert_eq!(another.age(seen), Duration::ZERO);
     }
 
     #[test]
@@ -313,22 +367,22 @@ mod tests {
         let (last_seen, now) = (now(), now() + 600 * SECOND);
         let earlier = facts("a", 500, "master", last_seen);
         let promoted = Facts { has_former_history: true, ..facts("b", 500, "master", now) };
-        assert_eq!(promoted.after(&earlier, last_seen, now).uptime(now), Duration::ZERO);
+        assert_eq!(promoted.after(&earlier, last_seen, now).age(now), Duration::ZERO);
     }
 
     #[test]
     fn a_promoted_replica_counts_its_uptime_from_its_promotion() {
         let first = now();
         let replica = facts("a", 500, "slave", first);
-        assert_eq!(replica.uptime(first), Duration::ZERO, "what it grants, it grants as a primary");
+        assert_eq!(replica.age(first), Duration::ZERO, "what it grants, it grants as a primary");
         let promoted = facts("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
-        assert_eq!(promoted.uptime(first + SECOND), Duration::ZERO);
+        assert_eq!(promoted.age(first + SECOND), Duration::ZERO);
         let again = facts("a", 503, "master", first + 3 * SECOND).after(
             &promoted,
             first + 2 * SECOND,
             first + 3 * SECOND,
         );
-        assert_eq!(again.uptime(first + 3 * SECOND), 2 * SECOND);
+        assert_eq!(again.age(first + 3 * SECOND), 2 * SECOND);
     }
 
     #[test]
@@ -337,7 +391,7 @@ mod tests {
         seen.note(Some(facts("a", 500, "slave", Instant::now())));
         assert!(seen.note(None).is_none());
         let promoted = seen.note(Some(facts("a", 500, "master", Instant::now()))).unwrap();
-        assert!(promoted.uptime(Instant::now()) < SECOND);
+        assert!(promoted.age(Instant::now()) < SECOND);
     }
 
     #[test]

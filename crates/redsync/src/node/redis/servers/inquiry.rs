@@ -2,7 +2,6 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use crate::node::NodeFault;
 use crate::node::redis::client::Command;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::connect::greeting::{Greeted, Greeting, Open};
 use crate::node::redis::connect::login::Login;
-use crate::node::redis::connect::stream::{FirstBytes, connect};
-use crate::node::redis::faults::{connect_fault, disconnect_before_use, refused, socket_fault};
-use crate::node::redis::wire::{Broken, Driver, Value, Wire};
+use crate::node::redis::faults::refused;
+use crate::node::redis::wire::Value;
 use crate::sync::Mutex;
 
 /// What each server answered, by its index.
@@ -75,18 +74,12 @@ pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
 
 /// A connection to one server that is idle between two questions.
 #[derive(Default)]
-pub(crate) struct Line(Mutex<Option<OpenLine>>);
-
-struct OpenLine {
-    wire: Arc<Wire>,
-    /// Moves the connection's bytes while it is polled.
-    driver: Driver,
-}
+pub(crate) struct Line(Mutex<Option<Open>>);
 
 impl Line {
     async fn ask(
         &self,
-        server: &Endpoint,
+        endpoint: &Endpoint,
         login: &Login,
         account: &Account,
         question: &Command,
@@ -98,12 +91,15 @@ impl Line {
             None => None,
         };
         let (open, answer) = match answered {
-            Some(answered) => answered,
-            None => {
-                let mut open = open(server, login, account).await?;
-                let answer = open.ask(question).await.map_err(|broken| disconnect_before_use(&broken))?;
-                (open, answer)
+            // After an error, the login may have ended.
+            None | Some((_, Value::Error(_))) => {
+                let questions = std::slice::from_ref(question);
+                let greeting =
+                    Greeting { endpoint, login, account, questions, fallback: None, on_connected: &|| () };
+                let Greeted { open, mut answers, .. } = greeting.greet().await?;
+                (open, answers.pop().unwrap_or(Value::Nil))
             }
+            Some(answered) => answered,
         };
         *self.0.lock() = Some(open);
         match answer {
@@ -111,35 +107,6 @@ impl Line {
             answer => Ok(answer),
         }
     }
-}
-
-impl OpenLine {
-    async fn ask(&mut self, question: &Command) -> Result<Value, Broken> {
-        let mut answer = self.wire.send(question);
-        tokio::select! {
-            biased;
-            answer = &mut answer => answer,
-            // It has failed what was asked.
-            () = &mut self.driver => answer.await,
-        }
-    }
-}
-
-async fn open(server: &Endpoint, login: &Login, account: &Account) -> Result<OpenLine, NodeFault> {
-    let first = FirstBytes::default();
-    let transport = connect(server, &first).await;
-    let transport =
-        transport.map_err(|error| socket_fault(&error, &first.read(), server.has_tls(), account))?;
-    let (wire, driver) = Wire::new(transport, Box::new(|_| ()));
-    let mut open = OpenLine { wire, driver };
-    for greeting in login.commands(true) {
-        match open.ask(&greeting).await {
-            Ok(Value::Error(error)) => return Err(refused(error.code(), error.details(), account)),
-            Ok(_) => {}
-            Err(broken) => return Err(connect_fault(&broken, &first.read(), server.has_tls(), account)),
-        }
-    }
-    Ok(open)
 }
 
 /// How long slow servers are waited for once another has answered.

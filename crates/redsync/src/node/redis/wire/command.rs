@@ -80,6 +80,26 @@ impl Command {
         Parts { rest: &self.parts, left: self.count }
     }
 
+    /// Appends the call of a script that begins with this command, and has these `keys` and `arguments`. Empties those.
+    pub(super) fn write_call(self, keys: &mut Self, arguments: &mut Self, bytes: &mut Vec<u8>) {
+        let head = self.number(keys.count as u64);
+        write_head(b'*', head.count + keys.count + arguments.count, bytes);
+        bytes.extend_from_slice(&head.parts);
+        for rest in [keys, arguments] {
+            bytes.append(&mut rest.parts);
+            rest.count = 0;
+        }
+    }
+
+    /// True if the command logs in, or has a key by which a proxy finds the shard.
+    pub(super) fn is_routable(&self) -> bool {
+        let verb = self.parts().next().unwrap_or_default();
+        matches!(
+            verb,
+            b"AUTH" | b"SET" | b"GET" | b"DEL" | b"PTTL" | b"PEXPIRE" | b"EVAL" | b"EVALSHA" | [b'Z', ..]
+        )
+    }
+
     /// Appends the command as a server reads it.
     pub(crate) fn write(&self, bytes: &mut Vec<u8>) {
         write_head(b'*', self.count, bytes);

@@ -48,6 +48,8 @@ struct State {
     driver: Option<Waker>,
     /// Why no request can be sent any more.
     broken: Option<Broken>,
+    /// True if the other side closes the connection at a command without a key.
+    needs_keys: bool,
     flush: Flush,
     /// How many callers the last read has woken. Most of them send their next request now.
     woken: usize,
@@ -111,6 +113,16 @@ impl Wire {
         (wire, driver)
     }
 
+    /// Refuses all commands without a key from now on, in the place of a proxy that would close the connection.
+    pub(crate) fn refuse_commands_without_keys(&self) {
+        self.state.lock().needs_keys = true;
+    }
+
+    /// True if so many requests are under way that further ones may travel together.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.state.lock().callers() >= ALONE
+    }
+
     /// Sends a request.
     pub(crate) fn send(self: &Arc<Self>, command: &Command) -> Pending {
         let [reply] = self.send_all([command]);
@@ -123,6 +135,9 @@ impl Wire {
         if let Some(broken) = &state.broken {
             return commands.map(|_| Pending(Place::Broken(broken.clone())));
         }
+        if state.needs_keys && !commands.iter().all(|command| command.is_routable()) {
+            return commands.map(|_| Pending(Place::Refused));
+        }
         let slots = commands.map(|command| state.requests.add(command));
         self.write_or_wake(state, N);
         slots.map(|slot| Pending(Place::Slot(Arc::clone(self), slot)))
@@ -131,13 +146,13 @@ impl Wire {
     /// Sends a request about the lock `name` together with those of other callers, as one call of a script. `None` if too few are under
     /// way: then a single request is faster.
     ///
-    /// `join` appends the request to the common command. `new` begins that command, by the script's source if the server has lost the script.
+    /// `join` appends the request to the common keys and arguments. `new` begins the call, by the script's source if the server has lost the script.
     /// A reply of nil means that the request must travel alone.
     pub(crate) fn send_with_others(
         self: &Arc<Self>,
         name: &str,
         new: impl FnOnce(bool) -> Command,
-        join: impl FnOnce(Command) -> Command,
+        join: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> Option<Pending> {
         let mut state = self.state.lock();
         if state.callers() < ALONE || state.broken.is_some() {
@@ -225,6 +240,7 @@ pub(crate) struct Pending(Place);
 enum Place {
     Slot(Arc<Wire>, u32),
     Broken(Broken),
+    Refused,
     Taken,
 }
 
@@ -235,6 +251,9 @@ impl Future for Pending {
         let reply = match &self.0 {
             Place::Slot(wire, slot) => ready!(wire.state.lock().requests.poll(*slot, context.waker())),
             Place::Broken(broken) => Err(broken.clone()),
+            Place::Refused => {
+                Ok(Value::Error(ErrorReply::new("KEYLESS it passes on only commands with a key")))
+            }
             Place::Taken => unreachable!("a future is not polled any more after it has completed"),
         };
         self.0 = Place::Taken;
@@ -277,6 +296,12 @@ impl Future for Driver {
 }
 
 impl Driver {
+    /// Returns the driver with another receiver for messages.
+    pub(crate) fn with_pushes(mut self, on_push: OnPush) -> Self {
+        self.on_push = on_push;
+        self
+    }
+
     /// Reads and writes as much as it can. Completes with the reason when the connection has broken.
     fn work(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let (is_early, has_unwritten) = {
@@ -347,6 +372,12 @@ impl Driver {
                 Err(refused) => return Err(io::Error::other(refused.to_string())),
             };
             self.begin += used;
+            let message = match message {
+                Some(Message::Reply(Value::Array(parts))) if state.requests.is_push(&parts) => {
+                    Some(Message::Push(parts))
+                }
+                message => message,
+            };
             match message {
                 None => {
                     state.woken = self.woken.len();

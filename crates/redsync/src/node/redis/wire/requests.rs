@@ -21,6 +21,10 @@ pub(super) struct Requests {
     /// How many requests are in `out`, or collected.
     unwritten: usize,
     collected: Option<Collected>,
+    /// The keys and the arguments of the collected requests.
+    call: (Command, Command),
+    /// True once the client has asked for a subscription.
+    has_subscribed: bool,
     /// True if the server did not know the script for [`Collected`], and has not got its source since.
     has_lost_script: bool,
     /// Whose the next replies are.
@@ -33,7 +37,8 @@ pub(super) struct Requests {
 
 /// Requests that will travel together.
 struct Collected {
-    command: Command,
+    /// The beginning of the script's call.
+    head: Command,
     /// The [`digest`] of each lock's name.
     names: Vec<u64>,
     slots: Vec<u32>,
@@ -74,45 +79,50 @@ impl Requests {
         }
         let slot = self.slot();
         let whose = match verb {
-            Some(b"SUBSCRIBE" | b"SSUBSCRIBE") => Whose::Subscriber(slot),
+            Some(b"SUBSCRIBE" | b"SSUBSCRIBE") => {
+                self.has_subscribed = true;
+                Whose::Subscriber(slot)
+            }
             _ => Whose::One(slot),
         };
-        self.append(command, whose);
+        self.append(|out| command.write(out), whose);
         slot
     }
 
-    /// Adds a request about the lock `name` that travels with others. `join` appends it to the common command. `new` begins that command, by
+    /// Adds a request about the lock `name` that travels with others. `join` appends it to the common keys and arguments. `new` begins the call, by
     /// the script's source if the server has lost the script.
     pub(super) fn collect(
         &mut self,
         name: &str,
         new: impl FnOnce(bool) -> Command,
-        join: impl FnOnce(Command) -> Command,
+        join: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> u32 {
         if self.collected.as_ref().is_some_and(|collected| collected.slots.len() >= MOST_TOGETHER) {
             self.close_collection();
         }
         let slot = self.slot();
         let collected = self.collected.get_or_insert_with(|| Collected {
-            command: new(take(&mut self.has_lost_script)),
+            head: new(take(&mut self.has_lost_script)),
             names: Vec::with_capacity(MOST_TOGETHER),
             slots: Vec::with_capacity(MOST_TOGETHER),
         });
-        collected.command = join(take(&mut collected.command));
+        self.call = join(take(&mut self.call.0), take(&mut self.call.1));
         collected.names.push(digest(name.as_bytes()));
         collected.slots.push(slot);
         slot
     }
 
     fn close_collection(&mut self) {
-        if let Some(Collected { command, slots, .. }) = self.collected.take() {
-            self.append(&command, Whose::Many(slots));
+        if let Some(Collected { head, slots, .. }) = self.collected.take() {
+            let (mut keys, mut arguments) = take(&mut self.call);
+            self.append(|out| head.write_call(&mut keys, &mut arguments, out), Whose::Many(slots));
+            self.call = (keys, arguments);
         }
     }
 
-    fn append(&mut self, command: &Command, whose: Whose) {
+    fn append(&mut self, write: impl FnOnce(&mut Vec<u8>), whose: Whose) {
         let before = self.out.len();
-        command.write(&mut self.out);
+        write(&mut self.out);
         self.added += (self.out.len() - before) as u64;
         self.expected.push_back(Expected { whose, end: self.added });
     }
@@ -131,6 +141,15 @@ impl Requests {
         self.close_collection();
         self.unwritten = 0;
         replace(&mut self.out, spare)
+    }
+
+    /// True if an array with these `parts` belongs to a subscription, and is no reply.
+    ///
+    /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays nevertheless. If one counted as a reply, each
+    /// later caller would get the reply to another request. No reply to this library begins with one of these words and a second text.
+    pub(super) fn is_push(&self, parts: &[Value]) -> bool {
+        let [Value::Text(kind), Value::Text(_), ..] = parts else { return false };
+        self.has_subscribed && [b"message".as_slice(), b"subscribe"].iter().any(|word| kind.ends_with(word))
     }
 
     /// Gives a reply to the caller of the oldest request. False if there is none.

@@ -117,7 +117,7 @@ async fn callers_fail_at_once_when_the_driver_s_runtime_ends() {
 }
 
 fn begin(needs_source: bool) -> Command {
-    command(if needs_source { "EVAL" } else { "EVALSHA" }, &["batch", "0"])
+    command(if needs_source { "EVAL" } else { "EVALSHA" }, &["batch"])
 }
 
 #[tokio::test]
@@ -125,7 +125,9 @@ async fn requests_about_one_lock_keep_their_order_and_others_may_overtake_a_batc
     let (wire, mut server) = Server::start(4096);
     let alone: Vec<_> = (0..ALONE).map(|_| wire.send(&command("PING", &[]))).collect();
     server.read(ALONE).await;
-    let together = |name: &'static str| wire.send_with_others(name, begin, |batch| batch.arg(name)).unwrap();
+    let together = |name: &'static str| {
+        wire.send_with_others(name, begin, |keys, arguments| (keys.arg(name), arguments)).unwrap()
+    };
     let (first, second) = (together("a"), together("b"));
     let other = wire.send(&command("SET", &["c"]));
     let same = wire.send(&command("SET", &["b"]));
@@ -146,7 +148,8 @@ async fn a_server_that_has_lost_the_script_gets_its_source() {
     ] {
         let _alone: Vec<_> = (0..ALONE).map(|_| wire.send(&command("PING", &[]))).collect();
         server.read(ALONE).await;
-        let together = wire.send_with_others("a", begin, |batch| batch.arg("a")).unwrap();
+        let together =
+            wire.send_with_others("a", begin, |keys, arguments| (keys.arg("a"), arguments)).unwrap();
         assert_eq!(server.read(1).await, [sent]);
         server.say(&("+PONG\r\n".repeat(ALONE) + reply)).await;
         assert_eq!(together.await.unwrap(), expected);

@@ -1,0 +1,90 @@
+//! What the client may rely on at the other end of one connection.
+//!
+//! SAFETY RULE (protocol §5): the fast paths assume one whole Redis or Valkey. A proxy may send a batch to the wrong shard, or count no
+//! receiver of a message that it delivers. So these paths need proof. Any other server gets `SET NX PX`, one script for each lock, and
+//! pushes that the waiter confirms.
+
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::node::redis::servers::facts::{DeleteIf, Facts};
+use crate::node::redis::servers::slots::value_of;
+use crate::node::redis::wire::Value;
+
+/// What one connection may use. The greeting decides it, and leaves two proofs to the first use.
+#[derive(Debug, Default)]
+pub(crate) struct Abilities {
+    /// True if the server has proved to be a whole Redis or Valkey: it speaks RESP3, says so in HELLO, and shows in INFO its run id, its
+    /// uptime and its replication id. Proxies and compatible servers lack at least one of these.
+    pub(crate) is_whole: bool,
+    pub(crate) is_cluster: bool,
+    /// False if the server cannot notify the client.
+    pub(crate) has_pushes: bool,
+    /// True if the server does not know SCRIPT. The client then sends each script's source.
+    pub(crate) needs_sources: bool,
+    /// The server's own command to delete a key that has a certain value, if it has one.
+    pub(crate) delete_if: Option<DeleteIf>,
+    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6 refuses it. miniredis 2.30 returns nil, which
+    /// would mean a grant. The first lock of a connection shows it.
+    pub(crate) set_get: Provable,
+    /// Whether one script reaches all keys; see `sharding`.
+    pub(crate) unsharded: Provable,
+}
+
+impl Abilities {
+    /// Judges a server by its reply to HELLO and by its INFO.
+    pub(crate) fn of(hello: Option<&Value>, facts: Option<&Facts>) -> Self {
+        let said = |name| hello.and_then(|hello| value_of(hello, name)).map(Vec::as_slice);
+        let says_cluster = said("mode") == Some(b"cluster");
+        let is_whole = matches!(said("server"), Some(b"redis" | b"valkey"))
+            && facts.is_some_and(|facts| facts.is_complete() && facts.is_cluster == says_cluster);
+        Self {
+            is_whole,
+            is_cluster: facts.map_or(says_cluster, |facts| facts.is_cluster),
+            has_pushes: hello.is_some(),
+            needs_sources: false,
+            delete_if: facts.filter(|_| is_whole).and_then(|facts| facts.delete_if),
+            set_get: Provable::open_if(is_whole),
+            unsharded: Provable::open_if(is_whole && !says_cluster),
+        }
+    }
+
+    /// True if one script may serve several locks, and a release may do without a script.
+    pub(crate) const fn has_all_keys(&self) -> bool {
+        self.is_whole && !self.is_cluster
+    }
+}
+
+/// An ability that even a server that looks whole has to show in use.
+#[derive(Debug, Default)]
+pub(crate) struct Provable(AtomicU8);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    Fails,
+    Open,
+    Begun,
+    Holds,
+}
+
+impl Provable {
+    const fn open_if(may_hold: bool) -> Self {
+        Self(AtomicU8::new(if may_hold { Proof::Open } else { Proof::Fails } as u8))
+    }
+
+    pub(crate) fn get(&self) -> Proof {
+        [Proof::Fails, Proof::Open, Proof::Begun, Proof::Holds][usize::from(self.0.load(Relaxed))]
+    }
+
+    /// True for the first caller, which then carries out the proof.
+    pub(crate) fn begin(&self) -> bool {
+        self.0.compare_exchange(Proof::Open as u8, Proof::Begun as u8, Relaxed, Relaxed).is_ok()
+    }
+
+    /// Records the result. The first one is final.
+    pub(crate) fn settle(&self, holds: bool) {
+        let result = if holds { Proof::Holds } else { Proof::Fails } as u8;
+        let is_open = |proof| proof == Proof::Open as u8 || proof == Proof::Begun as u8;
+        _ = self.0.fetch_update(Relaxed, Relaxed, |proof| is_open(proof).then_some(result));
+    }
+}

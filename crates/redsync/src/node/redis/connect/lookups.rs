@@ -1,0 +1,106 @@
+//! Look-ups that a connection waits for: the address of a host, or a password.
+//!
+//! They do not count against the time-out for connecting. A resolver whose first name server is down answers after 5 s, and the server
+//! may be well.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+/// The look-ups of the attempts to connect to one server. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Lookups(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    pending: AtomicUsize,
+    were_slow: AtomicBool,
+}
+
+tokio::task_local! {
+    static CURRENT: Lookups;
+}
+
+impl Lookups {
+    /// Runs `lookup`, and counts it for the [`scope`](Self::scope) that it is in, if there is one.
+    pub(crate) async fn wait_for<T>(lookup: impl Future<Output = T>) -> T {
+        let _pending = CURRENT.try_with(|lookups| {
+            lookups.0.pending.fetch_add(1, Relaxed);
+            Pending(lookups.clone())
+        });
+        lookup.await
+    }
+
+    /// Runs `connecting`, and counts its look-ups here.
+    pub(crate) fn scope<F: Future>(&self, connecting: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(self.clone(), connecting)
+    }
+
+    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for [`LOOKUP_TIMEOUT`] at most.
+    pub(crate) async fn timeout<F: Future>(&self, limit: Duration, connecting: F) -> Option<F::Output> {
+        let (mut connecting, began) = (pin!(connecting), Instant::now());
+        let mut since = began;
+        while let Some(left) = limit.checked_sub(since.elapsed()).filter(|left| !left.is_zero()) {
+            if let Ok(connected) = timeout(left.min(CHECKED_EVERY), connecting.as_mut()).await {
+                return Some(connected);
+            }
+            if self.is_pending() && began.elapsed() < LOOKUP_TIMEOUT {
+                self.0.were_slow.store(true, Relaxed);
+                since = Instant::now();
+            }
+        }
+        None
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.0.pending.load(Relaxed) > 0
+    }
+
+    /// Returns how much longer than its time-out an attempt to connect may take.
+    pub(crate) fn allowance(&self) -> Duration {
+        if self.0.were_slow.load(Relaxed) { LOOKUP_TIMEOUT } else { Duration::ZERO }
+    }
+}
+
+struct Pending(Lookups);
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        (self.0).0.pending.fetch_sub(1, Relaxed);
+    }
+}
+
+/// glibc's resolver asks up to three name servers twice, and waits 5 s for each.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+const CHECKED_EVERY: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    async fn connects(lookup: Duration, rest: Duration) -> bool {
+        let lookups = Lookups::default();
+        let connecting = lookups.scope(async {
+            Lookups::wait_for(sleep(lookup)).await;
+            sleep(rest).await;
+        });
+        lookups.timeout(3 * SECOND, connecting).await.is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_look_up_does_not_count_against_the_time_out() {
+        assert!(connects(10 * SECOND, 2 * SECOND).await);
+        assert!(!connects(10 * SECOND, 4 * SECOND).await);
+        assert!(!connects(Duration::ZERO, 4 * SECOND).await);
+        assert!(!connects(60 * SECOND, Duration::ZERO).await);
+    }
+}

@@ -1,0 +1,28 @@
+-- The server's clock. Precedes the scripts that read it.
+
+-- Returns this server's clock in microseconds. Lua represents such numbers exactly, but tostring rounds them.
+--
+-- Some providers refuse TIME in scripts. The time that is left of a key shows the same clock, in milliseconds. So the script lets the
+-- text `key` expire at a known time, and restores it afterwards.
+local function now_micros(key)
+  local time = redis.pcall('TIME')
+  if time[1] then
+    return time[1] * 1000000 + time[2]
+  end
+  local value, left = redis.call('GET', key), redis.call('PTTL', key)
+  -- The year 2255. An absent counter and the counter 0 mean the same.
+  if redis.pcall('SET', key, value or '0', 'PXAT', '9000000000000').err then
+    -- Redis 6.0 lacks PXAT. This fails with the reason.
+    redis.call('TIME')
+  end
+  local now = 9000000000000 - redis.call('PTTL', key)
+  if not value then
+    redis.call('DEL', key)
+  elseif left < 0 then
+    redis.call('SET', key, value)
+  else
+    redis.call('SET', key, value, 'PX', string.format('%.0f', math.max(left, 1)))
+  end
+  return now * 1000
+end
+
