@@ -38,6 +38,8 @@ enum Beside {
     Independent,
     /// Locks that a replica confirms, beside locks without replicas
     Unconfirmed,
+    /// Locks by the cautious path, which proxies and compatible servers get, beside the fast path
+    Fast,
 }
 
 impl Options {
@@ -56,6 +58,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         Beside::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
         Beside::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
         Beside::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
+        Beside::Fast => {
+            ("cautious", "pairs with ?protocol=2, which leaves the server unproved, beside pairs without")
+        }
     };
     report.begin(measurement, heading)?;
     for &nodes in &options.nodes {
@@ -82,6 +87,10 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
             ],
             Beside::Unconfirmed => vec![
                 Contestant::redsync("replicas", &with("?failover=0s&replicas=1", &servers)?),
+                Contestant::redsync("redsync", &plain),
+            ],
+            Beside::Fast => vec![
+                Contestant::redsync("cautious", &with("?protocol=2", &servers)?),
                 Contestant::redsync("redsync", &plain),
             ],
         };

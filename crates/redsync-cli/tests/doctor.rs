@@ -125,7 +125,9 @@ fn a_replica_exits_with_69() {
     // Its primary keeps locks, but a failover may lose them.
     wait_until("the replica is online", SOON, || primary.info("replication").contains("state=online"));
     let (code, text) = doctor(&Machine::with_nodes([&primary]));
-    let note = "  note: after a failover, it may still grant locks until it notices\n    \
+    let note = "  note: it has replicas: if one takes over this address, it may grant a lock that is still held\n    \
+                fix: if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write \
+                redis+sentinel://\n  note: after a failover, it may still grant locks until it notices\n    \
                 fix: set min-replicas-to-write 1 and min-replicas-max-lag 1\n";
     assert_eq!((code, text), (Some(0), format!("{}\n{note}the node can keep locks\n", primary.url())));
 }
@@ -297,8 +299,10 @@ fn each_primary_of_a_cluster_is_examined() {
     let evicting = cluster.server(1);
     evicting.command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru"]);
     let machine = Machine::with_urls(&cluster.url());
+    let guarded = machine.redsync(&["doctor", "--restart-guard", "on"]);
+    assert_eq!(guarded.code, Some(69), "a new cluster does not vote yet: {guarded}");
     let (code, text) = doctor(&machine);
-    assert_eq!(code, Some(69), "a new cluster does not vote yet: {text}");
+    assert_eq!(code, Some(1), "without the restart guard, `run` gets a lock at once: {text}");
     let warnings: Vec<&str> = text.lines().filter(|line| line.starts_with("  warning")).collect();
     let evicts = format!("  warning: {}: it evicts keys", evicting.address());
     assert!(

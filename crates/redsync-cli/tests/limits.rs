@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::support::{Machine, SOON, finish, is_alive, locks_on};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{Liar, Lie, RedisServer, Stage, wait_until};
 use rustix::process::Signal;
 
 #[test]
@@ -127,9 +127,10 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
 
 #[test]
 fn the_timeout_factor_sets_the_time_for_a_nodes_answer() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]);
-    server.pause();
+    // The server greets, and then answers no request about a lock.
+    let is_about_a_lock = |stage| matches!(stage, Stage::Acquire | Stage::Release);
+    let server = Liar::start(move |stage, _| is_about_a_lock(stage).then(|| Lie::Reply(Vec::new())));
+    let machine = Machine::with_urls(&server.url());
     for (factor, words) in [("0.4", "did not answer within 400ms"), ("0.1", "did not answer within 100ms")] {
         for command in [
             &["run", "--try", "--expiry", "1s", "--timeout-factor", factor, "backup", "--", "true"][..],

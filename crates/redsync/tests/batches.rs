@@ -96,7 +96,8 @@ async fn a_server_that_forgets_its_scripts_learns_them_again() {
     let node = connect(&server).await;
     let mut calls = 0;
     server.command(&["SCRIPT", "FLUSH"]);
-    for round in 0..2 {
+    // The first round proves that the server has all keys. The second finds the script gone.
+    for round in 0..3 {
         calls = server.command_count("eval") + server.command_count("evalsha");
         let acquire = |number| {
             let node = Arc::clone(&node);

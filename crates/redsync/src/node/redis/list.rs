@@ -2,6 +2,7 @@
 
 use super::client::{Command, Reply};
 use super::connect::abilities::Abilities;
+use super::faults::{is_denied, is_lasting_refusal};
 use super::keys::{Key, Keys};
 use super::replies::{fence_at, holder_with_time, unexpected};
 use super::{RedisNode, Server, scripts};
@@ -45,17 +46,28 @@ impl RedisNode {
         let scan = if is_whole { scan.arg("TYPE").arg("string") } else { scan };
         let scanned = |reply: &Reply| scanned(reply).ok_or_else(|| unexpected("SCAN", reply));
         let Server::Cluster(cluster) = &self.server else {
-            let (next, names) = scanned(&self.execute(scan).await?)?;
+            let (next, names) = scanned(&self.execute(scan).await.map_err(name_scan)?)?;
             return Ok(((next != BEGINNING).then_some(next), names));
         };
         let (number, links) = (number.parse::<usize>().unwrap_or_default(), cluster.links().await?);
         let Some(link) = links.get(number) else { return Ok((None, Vec::new())) };
-        let (next, names) = scanned(&link.1.execute(scan).await?)?;
+        let (next, names) = scanned(&link.1.execute(scan).await.map_err(name_scan)?)?;
         let next = match next == BEGINNING {
             true => (number + 1 < links.len()).then(|| format!("{} {BEGINNING}", number + 1)),
             false => Some(format!("{number} {next}")),
         };
         Ok((next, names))
+    }
+}
+
+/// Says that the command SCAN is missing, because a proxy's own error may not.
+fn name_scan(fault: NodeFault) -> NodeFault {
+    match fault.code() {
+        Some(code) if is_lasting_refusal(&fault) && !is_denied(&fault) => NodeFault::refused(
+            code,
+            format!("it does not support SCAN, so its locks cannot be listed ({code})"),
+        ),
+        _ => fault,
     }
 }
 
