@@ -43,6 +43,7 @@ mod own_client;
 mod patience;
 mod paused_holder;
 mod permissions;
+mod providers;
 mod queue_order;
 mod quorum;
 mod read_write;
