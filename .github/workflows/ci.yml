@@ -24,6 +24,10 @@ jobs:
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
+      # For Kvrocks and Valkey.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # Some tests need root: they use a second user, PID namespaces and small file systems.
       - run: sudo --preserve-env=PATH,HOME,CARGO_HOME,RUSTUP_HOME,CI bash .ci/run
 

@@ -47,6 +47,7 @@ mod providers;
 mod queue_order;
 mod quorum;
 mod read_write;
+mod real_servers;
 mod recipes;
 mod redis_queue;
 mod redis_rs;

@@ -1,4 +1,4 @@
-//! Releases without a script. Servers before Redis 8.4 and Valkey 9 run the script; `scripts/compatibility` has newer ones.
+//! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/real-servers` and `scripts/compatibility` provide.
 
 use std::time::Duration;
 
@@ -17,59 +17,68 @@ async fn often_free(server: &RedisServer) -> Mutex {
     mutex
 }
 
-/// The server's own command for a release, if it has one.
-fn command_of(server: &RedisServer) -> Option<&'static str> {
-    ["delifeq", "delex"]
-        .into_iter()
-        .find(|name| format!("{:?}", server.command(&["COMMAND", "INFO", name])).contains(name))
-}
-
-fn has_deleted(server: &RedisServer) -> bool {
-    let calls = server.command(&["INFO", "commandstats"]);
-    command_of(server).is_some_and(|name| calls.text().contains(&format!("cmdstat_{name}:")))
+/// Starts a server. Returns it and its own command for a release.
+fn modern_server() -> (RedisServer, &'static str) {
+    let server = RedisServer::start();
+    let is_known = |name: &&str| !server.command(&["COMMAND", "INFO", name]).array()[0].is_nil();
+    let command = ["delifeq", "delex"].into_iter().find(is_known);
+    (
+        server,
+        command.expect(
+            "the server needs DELIFEQ or DELEX; install Valkey and run this test with: scripts/real-servers",
+        ),
+    )
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey 9: scripts/real-servers"]
 async fn a_client_whose_locks_are_free_uses_the_servers_own_command() {
-    let server = RedisServer::start();
+    let (server, command) = modern_server();
     often_free(&server).await;
-    assert_eq!(has_deleted(&server), command_of(&server).is_some());
+    assert!(server.command_count(command) > 0);
     assert!(server.keys().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Valkey 9: scripts/real-servers"]
 async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
-    let server = RedisServer::start();
+    let (server, command) = modern_server();
     let (mutex, other) = (often_free(&server).await, often_free(&server).await);
     let guard = mutex.lock().await.unwrap();
     let waiter = tokio::spawn(async move { other.lock().await?.unlock().await });
     wait_until("the other client waits", DEADLINE, || server.waiting("name") == 1);
+    let before = server.command_count(command);
 
     guard.unlock().await.unwrap();
 
+    assert_eq!(server.command_count(command), before + 1);
     timeout(DEADLINE, waiter).await.expect("the lock is handed over").unwrap().unwrap();
     server.command(&["CONFIG", "RESETSTAT"]);
     for _ in 0..110 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
-    assert!(!has_deleted(&server));
+    assert_eq!(server.command_count(command), 0);
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey 9: scripts/real-servers"]
 async fn another_tokens_lease_stays() {
-    let server = RedisServer::start();
+    let (server, command) = modern_server();
     let guard = often_free(&server).await.lock().await.unwrap();
     server.set("name", "another", None);
+    let before = server.command_count(command);
     assert_eq!(guard.unlock().await.unwrap_err().kind(), ErrorKind::Taken);
     assert_eq!(server.keys(), ["name"]);
+    assert_eq!(server.command_count(command), before + 1);
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey 9: scripts/real-servers"]
 async fn a_user_without_the_permission_releases_by_the_script() {
-    let server = RedisServer::start();
-    if let Some(name) = command_of(&server) {
-        server.command(&["ACL", "SETUSER", "default", &format!("-{name}")]);
-    }
+    let (server, command) = modern_server();
+    server.command(&["ACL", "SETUSER", "default", &format!("-{command}")]);
     often_free(&server).await;
+    let refusals = server.command(&["ACL", "LOG"]).to_string();
+    assert!(refusals.contains(command), "{refusals}");
     assert!(server.keys().is_empty());
 }
