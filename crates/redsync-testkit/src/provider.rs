@@ -1,7 +1,9 @@
 //! Imitations of providers, proxies and compatible servers, after their documentation and their users' reports.
 
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, iter, thread};
 
 use crate::builder::{Mode, ServerBuilder};
 use crate::directory::ServerDirectory;
@@ -113,23 +115,27 @@ impl Provider {
         }
     }
 
-    /// Runs `test` on an imitation of each provider, all at the same time.
+    /// Runs `test` on an imitation of each provider, several at a time.
     ///
     /// # Panics
     ///
     /// If `test` panics. The message names all providers on which it did.
     #[track_caller]
     pub fn on_each(test: impl Fn(Self, &Imitation) + Sync) {
+        let (next, test) = (AtomicUsize::new(0), &test);
         let failed: Vec<Self> = thread::scope(|scope| {
-            let start = |&provider: &Self| {
-                let (thread, test) = (thread::Builder::new().name(format!("{provider:?}")), &test);
+            let fails = move |&provider: &Self| {
+                // A panic's message has the name of its thread.
+                let thread = thread::Builder::new().name(format!("{provider:?}"));
                 let running = thread.spawn_scoped(scope, move || test(provider, &provider.start()));
-                (provider, running.unwrap_or_else(|error| panic!("cannot start a thread: {error}")))
+                running.unwrap_or_else(|error| panic!("cannot start a thread: {error}")).join().is_err()
             };
-            let running: Vec<_> = Self::ALL.iter().map(start).collect();
-            running
+            let remaining = || iter::from_fn(|| Self::ALL.get(next.fetch_add(1, Ordering::Relaxed)).copied());
+            let workers =
+                [(); AT_ONCE].map(|()| scope.spawn(move || remaining().filter(fails).collect::<Vec<_>>()));
+            workers
                 .into_iter()
-                .filter_map(|(provider, thread)| thread.join().is_err().then_some(provider))
+                .flat_map(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
                 .collect()
         });
         assert!(failed.is_empty(), "the test fails on {failed:?}");
@@ -296,6 +302,9 @@ const BEYOND_PROXIES: [&str; 13] = [
     "WAIT",
     "SCAN",
 ];
+
+/// With more providers at once, their processes starve each other on a small machine.
+const AT_ONCE: usize = 5;
 
 const USER: &str = "app";
 const PASSWORD: &str = "open-sesame";
