@@ -122,6 +122,8 @@ rules! {
         "a new primary that refuses writes protects a holder until it is stamped", "it does so afterwards, too";
     PausesNeedTheSentinels, "unnamed-pause", in "takeover-silence",
         "and only while the sentinels name it", "it does so while they are silent, too";
+    DisplacingEndsWithThePause, "late-displacement", in "failover",
+        "a holder ends another lease only while no grant can count", "a delayed request does so later, too";
     AllReplicasAcknowledge, "one-of-two-replicas", in "replicas",
         "a grant that replicas acknowledge counts once all of them have it", "it counts once one of two has it";
     WaitsFollowAWrite, "wait-without-a-write", in "replicas",

@@ -28,6 +28,7 @@
 //!   expiry after the last sight of that primary. A primary in between has then not lasted for its quarantine.
 //! - (j) A new primary that refuses writes, and still has its predecessor's marker, has its whole quarantine before it. That protects
 //!   the holder as an extension does, while the sentinels name this server.
+//! - (k) A holder's extension may end another client's lease until stamp + L, because that grant does not count. The server checks the time.
 //!
 //! The model assumes two things. Without sentinels, a replica takes over only from the primary that it follows. And no replica
 //! returns to a former primary that has clients without sentinels; otherwise there would be no L either.

@@ -355,7 +355,12 @@ impl Deployment {
             return;
         }
         // A holder may take its lease again where the server has lost it.
-        let is_free = server.keys.lease.is_none();
+        // (k) A holder also ends another lease while no grant can count.
+        let is_paused = server.keys.marker.is_some_and(|marker| marker.age < self.cut_off);
+        let displaces = request.extends
+            && self.is_present(client)
+            && (is_paused || !self.keeps(Rule::DisplacingEndsWithThePause));
+        let is_free = server.keys.lease.is_none() || displaces;
         if !server.accepts_writes() || !is_free && !server.is_leased_to(client) {
             state.clients[client].request = None;
             return;

@@ -201,6 +201,10 @@ impl LeaseSet {
         number: RequestNumber,
         returned: Returned<Extended>,
     ) -> Result<(), NodeError> {
+        let returned = match returned {
+            Err(error) if self.outlasts_rivals(index, &error) => Ok(Extended::Extended(None)),
+            returned => returned,
+        };
         let extended = returned.inspect_err(|error| self.failed(index, number, error))?;
         let (end, now) = (self.valid_until(), self.core.clock.now());
         self.state.lock().extended(index, number, &extended, now);
@@ -213,6 +217,18 @@ impl LeaseSet {
             self.end_comes_nearer(&denial);
         }
         Err(denial)
+    }
+
+    /// True if an extension counts although node `index` is just failing over.
+    ///
+    /// SAFETY RULE (protocol §10): no server grants the lock to another client while the present lease on this node lasts. If it outlasts
+    /// all rivals, only the new primary is left. An adopted lease has no end yet, so it never counts.
+    fn outlasts_rivals(&self, index: usize, error: &NodeError) -> bool {
+        let NodeError::Failed { source, .. } = error else { return false };
+        let has_ceiling = self.config.settings.restart_guard && self.core.defaults.max_expiry.is_some();
+        let Some(rivals) = source.rivals_for().filter(|_| has_ceiling) else { return false };
+        let now = self.core.clock.now();
+        self.state.lock().end_on(index).is_some_and(|end| end > now + rivals)
     }
 
     pub(super) fn vote_of(&self, index: usize, extended: Extended) -> Result<(), NodeError> {

@@ -105,6 +105,11 @@ impl Core {
         self.nodes.iter().position(|node| node.to_string() == error.node())
     }
 
+    /// True if another server may take the place of some node.
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.nodes.iter().any(|node| node.may_fail_over())
+    }
+
     /// The indexes of all nodes.
     pub(crate) fn everyone(&self) -> Range<usize> {
         0..self.nodes.len()

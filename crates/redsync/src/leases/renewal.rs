@@ -268,6 +268,10 @@ impl Renewal {
     /// Extends the leases. If that fails, it releases nothing, and the guard is renewed again while it is valid.
     async fn run(mut self) {
         let leases = Arc::clone(&self.leases);
+        if leases.core.may_fail_over() {
+            // Silent sentinels must not use up the deadline.
+            Box::pin(leases.reconnect()).await;
+        }
         // SAFETY RULE (protocol §8): extending cannot revive a lost guard, and would keep others out for nothing.
         if !leases.is_valid() {
             return;

@@ -28,6 +28,8 @@ pub(crate) async fn attempt(
     let mut may_be_stale = core.is_connected(Some(&settings.name));
     if !may_be_stale {
         Box::pin(until(&*core.clock, end, core.connect(Some(&settings.name)))).await;
+        // An old connection may only have waited for its sentinels.
+        may_be_stale = core.may_fail_over() && core.is_connected(Some(&settings.name));
     }
     loop {
         let config = settings.config(core.clock.wall_micros(), &ticket)?;

@@ -32,6 +32,8 @@ pub(crate) async fn wait_in_queue(
     let mut may_be_stale = is_try && core.is_connected(Some(&settings.name));
     if is_try && !may_be_stale {
         Box::pin(core.connect(Some(&settings.name))).await;
+        // An old connection may only have waited for its sentinels.
+        may_be_stale = core.may_fail_over() && core.is_connected(Some(&settings.name));
     }
     let ticket = ticket.unwrap_or_else(|| core.tickets.draw(&core.clock, began));
     let mut wait =

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::protocol::Quorum;
 use crate::protocol::words::clean;
@@ -88,6 +89,8 @@ pub struct NodeFault {
     applied: Applied,
     kind: FaultKind,
     remedy: Option<Remedy>,
+    /// In milliseconds; see [`rivals_for`](Self::rivals_for).
+    rivals_for: Option<u32>,
     code: Option<Box<str>>,
     message: Box<str>,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -121,7 +124,7 @@ impl NodeFault {
 
     fn new(kind: FaultKind, applied: Applied, message: impl Into<String>) -> Self {
         let message = clean(&message.into(), Self::MESSAGE_CHARS).into();
-        Self { applied, kind, remedy: None, code: None, message, source: None }
+        Self { applied, kind, remedy: None, rivals_for: None, code: None, message, source: None }
     }
 
     const CODE_CHARS: usize = 40;
@@ -142,6 +145,24 @@ impl NodeFault {
     #[must_use]
     pub fn perhaps_applied(self) -> Self {
         Self { applied: Applied::Unknown, ..self }
+    }
+
+    /// Returns the fault with more words at the end of its message.
+    #[cfg(feature = "redis")]
+    pub(crate) fn followed_by(self, words: &str) -> Self {
+        Self { message: clean(&format!("{self}{words}"), Self::MESSAGE_CHARS).into(), ..self }
+    }
+
+    /// Returns the fault of an extension that only other servers stand in the way of, for at most `left` more.
+    #[cfg(feature = "redis")]
+    pub(crate) fn with_rivals_for(self, left: Duration) -> Self {
+        Self { rivals_for: u32::try_from(left.as_micros().div_ceil(1_000)).ok(), ..self }
+    }
+
+    /// For how much longer other servers may grant the lock in this node's place. After that, no grant to another client counts until
+    /// the expiry of the failed extension is over, if that is at most `max_expiry`. `None` if the node does not promise this.
+    pub(crate) fn rivals_for(&self) -> Option<Duration> {
+        self.rivals_for.map(|millis| Duration::from_millis(millis.into()))
     }
 
     /// Whether the node may have applied the request.

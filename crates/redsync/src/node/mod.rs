@@ -120,7 +120,8 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     ///
     /// [`Builder::max_expiry`](crate::Builder::max_expiry) then limits leases, the restart guard is on, and waiters confirm pushed
     /// grants. The node reckons [`uptime`](Node::uptime) from when no former server can grant any more. Until then, it fails
-    /// [`extend`](Node::extend) with a fault that says that the node may have applied the request.
+    /// [`extend`](Node::extend) with a fault that says that the node may have applied the request. A guard may count such an
+    /// extension of a `RedisNode` nevertheless, if its present lease outlasts all former servers.
     fn may_fail_over(&self) -> bool {
         false
     }

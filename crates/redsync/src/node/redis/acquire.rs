@@ -238,6 +238,16 @@ fn set_command(claim: &Claim) -> Command {
     set.arg("NX").arg("PX").number(claim.expiry.as_millis()).with_effect(Effect::Grants)
 }
 
+/// Returns the command that extends a lease, without a fence and on any connection.
+pub(super) fn plain_extension(claim: &Claim) -> Command {
+    let keys = Keys::of(&claim.name);
+    let script = match claim.token.is_shared() {
+        true => scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()]),
+        false => scripts::EXTEND.by_source(&[keys.lease()]),
+    };
+    script.arg(claim.token.as_str()).number(claim.expiry.as_millis()).number(0).number(0).number(0)
+}
+
 /// True if the client closed the connection because a reply was too large.
 fn is_too_large(fault: &NodeFault) -> bool {
     fault.to_string().contains(wire::TOO_LARGE)

@@ -208,8 +208,28 @@ impl Link {
         Ok(matches!(reply, Value::Error(_)).then_some(reply))
     }
 
+    /// True if the next answer of the server might have to wait for the sentinels.
+    pub(crate) fn awaits_sentinels(&self) -> bool {
+        self.may_fail_over()
+            && self
+                .live()
+                .is_some_and(|live| live.marker.iter().flat_map(|it| &it.sentinels).any(|it| it.is_awaited()))
+    }
+
+    /// Waits for the sentinels before a request, so that silent ones do not use up its deadline.
+    pub(crate) async fn hear_sentinels(&self) {
+        let Some(live) = self.live() else { return };
+        let Some(sentinels) = live.marker.as_ref().and_then(|marker| marker.sentinels.as_ref()) else {
+            return;
+        };
+        self.ask_sentinels(sentinels, &live);
+        if sentinels.prepare().await.is_err() {
+            self.shared.replace(&live, None);
+        }
+    }
+
     /// Asks the sentinels again if it is time to, and gives `live` up if they name another server.
-    fn ask_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
+    pub(crate) fn ask_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
         let (shared, leading) = (Arc::clone(&self.shared), Arc::downgrade(live));
         sentinels.ask(&live.runtime, move || {
             if let Some(live) = leading.upgrade() {
@@ -228,6 +248,7 @@ impl Link {
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(live), command);
+        let sent = SystemClock.now();
         let (value, shown) = tokio::join!(biased; request(), begin(marker.question()));
         let value = value?;
         if !marker.is_known_by(&shown) {
@@ -242,6 +263,9 @@ impl Link {
             // Their last word may be from long before this reply.
             self.ask_sentinels(sentinels, live);
             sentinels.confirm().await?;
+        }
+        if !matches!(value, Value::Error(_)) {
+            marker.note_sight(sent);
         }
         Ok(value)
     }

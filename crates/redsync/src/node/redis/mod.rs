@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod connect;
 pub(crate) mod doctor;
 mod exchange;
+mod failover;
 mod faults;
 #[cfg(test)]
 mod fuzz;
@@ -20,6 +21,7 @@ mod replies;
 mod scripts;
 pub(crate) mod servers;
 mod sharding;
+mod takeovers;
 mod wire;
 
 use std::collections::HashSet;
@@ -42,11 +44,11 @@ use self::servers::cluster::Cluster;
 use self::servers::facts;
 use self::servers::facts::{Facts, Seen};
 use self::servers::slots::slot_of;
+use self::takeovers::Takeovers;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
-use crate::protocol::words::in_words;
 use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
 
@@ -68,6 +70,7 @@ pub struct RedisNode {
     may_delete: AtomicBool,
     /// The prefixes of lock names for which the user has all permissions.
     permitted: Mutex<HashSet<String>>,
+    takeovers: Mutex<Takeovers>,
 }
 
 /// The way to the server.
@@ -173,6 +176,7 @@ impl RedisNode {
             free_in_a_row: AtomicU32::new(0),
             may_delete: AtomicBool::new(true),
             permitted: Mutex::default(),
+            takeovers: Mutex::default(),
         }
     }
 
@@ -196,26 +200,6 @@ impl RedisNode {
             Server::Cluster(cluster) => cluster.known_link_of(name)?.known_uptime(),
             Server::Client { .. } => None,
         }
-    }
-
-    /// Fails while a former primary may still grant this lock. The server has applied the extension nevertheless.
-    ///
-    /// SAFETY RULE (protocol §10): a former primary does not know this extension. Once the lease ends there, it may grant the lock to
-    /// another client. So a guard survives a failover only if its present lease lasts longer than the former primary can grant.
-    async fn refuse_while_contested(&self, name: &LockName) -> Result<(), NodeFault> {
-        let contested = match &self.server {
-            Server::Link(link) => link.contested().await,
-            Server::Cluster(cluster) => {
-                cluster.link_of(name).await.map_err(NodeFault::perhaps_applied)?.contested().await
-            }
-            Server::Client { .. } => Ok(None),
-        };
-        let Some(left) = contested.map_err(NodeFault::perhaps_applied)? else { return Ok(()) };
-        let message = format!(
-            "it took over from another server, which may still grant this lock for {}",
-            in_words(left)
-        );
-        Err(NodeFault::refused("FAILOVER", message).perhaps_applied())
     }
 
     /// True if leases count only once replicas have them.
@@ -266,11 +250,15 @@ impl RedisNode {
     async fn connect(&self, name: Option<&LockName>) -> Result<(), NodeFault> {
         let lookups = Lookups::default();
         match &self.server {
-            Server::Link(link) => link.connect().await?,
+            Server::Link(link) => {
+                link.hear_sentinels().await;
+                link.connect().await?;
+            }
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
                 let found = lookups.timeout(CONNECT_TIMEOUT, lookups.scope(cluster.link(slot))).await;
-                found.ok_or_else(|| NodeFault::unreachable("no member answers"))??.1.connect().await?;
+                let (address, link) = found.ok_or_else(|| NodeFault::unreachable("no member answers"))??;
+                cluster.unless_replaced(slot, &address, link.connect()).await?;
             }
             Server::Client { .. } => {}
         }
@@ -304,7 +292,7 @@ impl Node for RedisNode {
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
         let is_open = |link: &Link| link.abilities(|_| ()).is_some();
         let is_connected = match &self.server {
-            Server::Link(link) => is_open(link),
+            Server::Link(link) => is_open(link) && !link.awaits_sentinels(),
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
                 cluster.known_link(slot).is_some_and(|(_, link)| is_open(&link))
@@ -377,10 +365,12 @@ impl Node for RedisNode {
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
+        if self.may_fail_over() {
+            return Box::pin(self.extend_guarded(claim, if_free));
+        }
         Box::pin(async move {
             let extended = self.extend_lease(claim, if_free).await?;
             if matches!(extended, Extended::Extended(_) | Extended::Retaken) {
-                self.refuse_while_contested(&claim.name).await?;
                 self.confirm_replicas(&claim.name).await?;
             }
             Ok(extended)
@@ -401,6 +391,9 @@ impl Node for RedisNode {
         token: &'a Token,
         succession: Succession,
     ) -> Answer<'a, Released> {
+        if self.may_fail_over() {
+            return Box::pin(self.release_guarded(name, token, succession));
+        }
         Box::pin(self.release_lease(name, token, succession))
     }
 

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::clock::{Clock, SystemClock};
 use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
@@ -20,11 +19,11 @@ use crate::node::redis::connect::credentials::Credentials;
 use crate::node::redis::connect::greeting::{Greeted, Greeting, Manner, Open};
 use crate::node::redis::connect::login::Login;
 use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
-use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, no_scripts, refused};
+use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::facts::{self, Facts};
-use crate::node::redis::servers::marker::Marker;
-use crate::node::redis::servers::slots::has_moved;
+use crate::node::redis::servers::marker::{Marker, Site};
+use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::wire::{OnPush, Value, Wire};
 use crate::node::redis::{replies, scripts};
 
@@ -52,6 +51,7 @@ pub(crate) struct Dialler {
     /// How many subscriptions in a row have cost their connection. From [`HARMFUL_SUBSCRIPTIONS`] on, waiters poll the server.
     pub(crate) harmful_subscriptions: AtomicU32,
     pub(crate) lookups: Lookups,
+    pub(crate) predecessors: Arc<Predecessors>,
 }
 
 /// A new connection, a signal for its end, and what the server said about itself.
@@ -62,9 +62,16 @@ pub(crate) struct Dialled {
 }
 
 impl Dialler {
-    pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
+    pub(crate) fn new(address: Address, pushes: Arc<Pushes>, predecessors: Arc<Predecessors>) -> Self {
         let (is_connected, harmful_subscriptions) = (AtomicBool::new(false), AtomicU32::new(0));
-        Self { address, pushes, is_connected, harmful_subscriptions, lookups: Lookups::default() }
+        Self {
+            address,
+            pushes,
+            is_connected,
+            harmful_subscriptions,
+            lookups: Lookups::default(),
+            predecessors,
+        }
     }
 
     pub(crate) async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
@@ -200,31 +207,16 @@ impl Dialler {
         let marker = match self.address.failover {
             Failover::Never => None,
             Failover::Possible(_) if facts.as_ref().is_some_and(Facts::is_replica) => {
+                facts.iter().for_each(|facts| self.predecessors.note_replica(facts.run_id()));
                 return Err(NodeFault::unreachable(
                     "the server there is a replica now; its primary may have just changed",
                 ));
             }
             Failover::Possible(cut_off) => {
                 facts.iter_mut().for_each(Facts::may_fail_over);
-                let marker = Marker::on(ask, is_cluster, cut_off).await;
-                let marker = match sentinels {
-                    Some(sentinels) => marker.named_by(sentinels),
-                    None => marker,
-                };
-                let asked = SystemClock.now();
-                let reply = ask(marker.stamping()).await.map_err(|error| disconnect_before_use(&error))?;
-                if let Value::Error(error) = &reply
-                    // The slot with the marker is just moving.
-                    && !has_moved(&reply)
-                {
-                    let fault = refused(error.code(), error.details(), account);
-                    if fault.remedy().is_some() {
-                        return Err(if is_denied(&fault) { marker.denied(account) } else { fault });
-                    }
-                }
-                // After another error, the server can still show its locks. It grants none before the script succeeds.
-                marker.stamped(&reply, asked);
-                Some(marker)
+                let (endpoint, predecessors) = (endpoint.clone(), Arc::clone(&self.predecessors));
+                let site = Site { endpoint, predecessors, sentinels, is_cluster, cut_off };
+                Some(Marker::open(ask, site, account).await?)
             }
         };
         let connection = Connection::new(wire, driver, marker, abilities);

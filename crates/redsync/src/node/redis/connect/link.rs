@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::node::redis::client::Reply;
 use crate::node::redis::connect::abilities::Abilities;
 use crate::node::redis::connect::account::Account;
-use crate::node::redis::connect::address::{Address, Failover};
+use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::dial::{
     CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, HARMFUL_SUBSCRIPTIONS,
@@ -26,7 +26,9 @@ use crate::node::redis::pushes::Pushes;
 use crate::node::redis::replies;
 use crate::node::redis::servers::facts::{Facts, Seen};
 use crate::node::redis::servers::marker::Marker;
+use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::servers::rounds::Rounds;
+use crate::node::redis::servers::sentinel;
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Uptime};
 use crate::sync::Mutex;
@@ -102,6 +104,7 @@ pub(crate) struct Shared {
     demotions: AtomicU32,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
+    is_reported: bool,
 }
 
 enum State {
@@ -125,6 +128,21 @@ enum State {
 
 impl Link {
     pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
+        Self::of(Dialler::new(address, pushes, Arc::default()), true)
+    }
+
+    /// A link to a member of a cluster. All members of one node share their `predecessors`.
+    pub(crate) fn member(address: Address, pushes: Arc<Pushes>, predecessors: Arc<Predecessors>) -> Self {
+        Self::of(Dialler::new(address, pushes, predecessors), true)
+    }
+
+    /// A link to a server that is expected to be unfit or gone. It causes no events.
+    pub(crate) fn unreported(address: Address) -> Self {
+        Self::of(Dialler::new(address, Arc::default(), Arc::default()), false)
+    }
+
+    fn of(dialler: Dialler, is_reported: bool) -> Self {
+        let address = &dialler.address;
         let (state, seen) = (Mutex::new(State::Idle), Seen::default());
         let (replaced, demotions) = (Mutex::default(), AtomicU32::new(0));
         let needed = address.replicas;
@@ -132,8 +150,9 @@ impl Link {
             let address = Address { replicas: 0, failover: Failover::Never, ..address.clone() };
             Box::new(Replicas { needed, link: Self::new(address, Arc::default()), rounds: Rounds::default() })
         });
-        let dialler = Arc::new(Dialler::new(address, pushes));
-        let shared = Shared { dialler, state, seen, replaced, demotions, connected_in: Mutex::default() };
+        let dialler = Arc::new(dialler);
+        let shared =
+            Shared { dialler, state, seen, replaced, demotions, connected_in: Mutex::default(), is_reported };
         Self { shared: Arc::new(shared), replicas }
     }
 
@@ -157,7 +176,9 @@ impl Link {
     pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
         let usual = *self.shared.connected_in.lock();
         let Some(usual) = usual else { return self.connection().await.map(drop) };
-        let limit = (usual * RECONNECT_FACTOR + RECONNECT_GRACE).min(CONNECT_TIMEOUT);
+        let is_watched = matches!(self.shared.dialler.address.target, Target::Watched(_));
+        let for_sentinels = if is_watched { sentinel::PATIENCE } else { Duration::ZERO };
+        let limit = (usual * RECONNECT_FACTOR + RECONNECT_GRACE + for_sentinels).min(CONNECT_TIMEOUT);
         match self.shared.dialler.lookups.timeout(limit, self.connection()).await {
             Some(connected) => connected.map(drop),
             None => Err(NodeFault::unreachable(format!("no new connection within {limit:.0?}"))),
@@ -240,7 +261,9 @@ impl Shared {
             };
         }
         drop(finished);
-        self.report(&connected, failures);
+        if self.is_reported {
+            self.report(&connected, failures);
+        }
         if let Ok(Dialled { connection, is_gone, .. }) = connected {
             // Waiters that could not reach the server may ask it now.
             self.dialler.pushes.interrupted();
@@ -277,7 +300,12 @@ impl Shared {
                 }
                 live.used.store(since.as_nanos(), Ordering::Relaxed);
                 match &value {
-                    Value::Error(error) if says_demoted(error) => self.refused_to_write(live),
+                    Value::Error(error) if says_demoted(error) => {
+                        if let Some(marker) = live.marker.as_ref().filter(|_| error.code() == "READONLY") {
+                            marker.note_replica();
+                        }
+                        self.refused_to_write(live);
+                    }
                     Value::Error(error) if is_for_subscriptions_only(error) => {
                         self.dialler.harmful_subscriptions.store(HARMFUL_SUBSCRIPTIONS, Ordering::Relaxed);
                         self.replace(live, None);
@@ -424,20 +452,6 @@ impl Link {
         let facts = Facts::read(&answers, Instant::now());
         let facts = facts.ok_or_else(|| NodeFault::refused("INFO", "it does not answer INFO now"))?;
         Ok(self.shared.seen.note_again(facts).uptime(Instant::now()))
-    }
-
-    /// Returns for how much longer another server may grant leases in this one's place. `None` if none can.
-    ///
-    /// If the connection is gone, the next one shows it: a server that has taken over since has a new marker.
-    pub(crate) async fn contested(&self) -> Result<Option<Duration>, NodeFault> {
-        if !self.may_fail_over() {
-            return Ok(None);
-        }
-        let live = match self.live() {
-            Some(live) => live,
-            None => Box::pin(self.connection()).await?,
-        };
-        Ok(live.marker.as_ref().and_then(Marker::contested))
     }
 
     /// Returns what the latest server said about itself.

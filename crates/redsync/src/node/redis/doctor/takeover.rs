@@ -1,6 +1,6 @@
 //! How long a failover takes, and which expiry outlasts it.
 //!
-//! A holder keeps its lock if it can extend its lease on the new primary in time. So half of the expiry has to cover the time until a
+//! After a crash, a holder keeps its lock if it can extend its lease on the new primary in time. So half of the expiry has to cover the time until a
 //! replica takes over, and the time for which a former primary that is cut off may go on granting. At worst, a third of the expiry is
 //! over when a primary fails, and `redsync run` ends its command when a sixth is left.
 
@@ -12,6 +12,7 @@ use crate::node::redis::doctor::examine::text;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::servers::inquiry::ask_all;
 use crate::node::redis::servers::marker::Marker;
+use crate::node::redis::servers::sentinel::Watched;
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 use crate::node::redis::{RedisNode, Server};
@@ -21,30 +22,32 @@ impl RedisNode {
     /// Finds that a failover may take longer than a lease lasts. `None` also if the servers do not show their settings.
     pub(crate) async fn slow_failover(&self, expiry: Expiry, max_expiry: Expiry) -> Option<Finding> {
         let (detector, silence, live) = match &self.server {
-            Server::Link(link) => {
-                let Target::Watched(watched) = &link.shared.dialler.address.target else { return None };
-                let question = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
-                let login = (&watched.login, &watched.account);
-                let answers = ask_all(&watched.sentinels, login, &question, |_| false).await;
-                let silence =
-                    answers.iter().filter_map(|(_, answer)| down_after(answer.as_ref().ok()?)).max();
-                (Detector::Sentinels, silence?, link.live()?)
-            }
+            Server::Link(link) => match &link.shared.dialler.address.target {
+                Target::Watched(watched) => (Detector::Sentinels, silence_of(watched).await?, link.live()?),
+                Target::Server(_) => (Detector::Provider, Duration::ZERO, link.live()?),
+            },
             Server::Cluster(cluster) => {
                 let shown =
                     self.execute(Command::new("CONFIG").arg("GET").arg(Detector::Cluster.setting())).await;
-                (Detector::Cluster, text(shown).ok()?.parse().ok()?, cluster.link(None).await.ok()?.1.live()?)
+                let silence = Duration::from_millis(text(shown).ok()?.parse().ok()?);
+                (Detector::Cluster, silence, cluster.link(None).await.ok()?.1.live()?)
             }
             Server::Client { .. } => return None,
         };
         let cut_off = live.marker.as_ref().map(Marker::cut_off)?;
-        detector.too_slow(
-            Duration::from_millis(silence),
-            cut_off,
-            expiry.as_duration(),
-            max_expiry.as_duration(),
-        )
+        detector.too_slow(silence, cut_off, expiry.as_duration(), max_expiry.as_duration())
     }
+}
+
+/// Asks the sentinels how long a primary may be silent.
+pub(crate) async fn silence_of(watched: &Watched) -> Option<Duration> {
+    let question = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
+    let answers = ask_all(&watched.sentinels, (&watched.login, &watched.account), &question, |_| false).await;
+    answers
+        .iter()
+        .filter_map(|(_, answer)| down_after(answer.as_ref().ok()?))
+        .max()
+        .map(Duration::from_millis)
 }
 
 /// Reads the answer to `SENTINEL MASTER`.
@@ -54,9 +57,11 @@ fn down_after(answer: &Value) -> Option<u64> {
 
 /// Who notices that a primary is silent.
 #[derive(Clone, Copy)]
-enum Detector {
+pub(crate) enum Detector {
     Sentinels,
     Cluster,
+    /// Whoever moves the address of `?failover=on`. Its settings are unknown.
+    Provider,
 }
 
 impl Detector {
@@ -64,6 +69,7 @@ impl Detector {
         match self {
             Self::Sentinels => "down-after-milliseconds",
             Self::Cluster => "cluster-node-timeout",
+            Self::Provider => "",
         }
     }
 
@@ -71,10 +77,11 @@ impl Detector {
     ///
     /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a `silence` of 1 s, 3.2 to 4.5 s with 2 s,
     /// and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
-    fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
+    pub(crate) fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
         let takeover = match self {
             Self::Sentinels => silence + Duration::from_millis(2_500),
             Self::Cluster => silence * 3 / 2 + Duration::from_millis(1_500),
+            Self::Provider => silence,
         };
         Duration::from_secs((2 * (takeover + cut_off)).as_millis().div_ceil(1_000) as u64)
     }
@@ -96,14 +103,21 @@ impl Detector {
             false => format!("--expiry {expiry:?}"),
         };
         let setting = self.setting();
-        let message = format!(
-            "in a failover, holders may lose locks with an expiry of less than {least:?} ({setting} {})",
-            silence.as_millis()
-        );
+        let message =
+            format!("if a primary crashes, holders may lose locks with an expiry of less than {least:?}");
         let (usual, more) = match self {
             Self::Sentinels => (Duration::from_secs(3), " and min-replicas-max-lag 1"),
             Self::Cluster => (Duration::from_secs(2), ""),
+            Self::Provider => {
+                let message = format!("{message} and twice the time of the takeover");
+                let fix = format!(
+                    "use at least {}, or state when a cut-off primary stops: ?failover=3s",
+                    option(least)
+                );
+                return Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix));
+            }
         };
+        let message = format!("{message} ({setting} {})", silence.as_millis());
         let fix = match silence > SILENCE || cut_off > usual {
             true => format!(
                 "set {setting} 1000{more}, and use {}; or use {}",

@@ -1,14 +1,28 @@
 -- Reads the marker, which says since when this server remembers all leases. Stamps a new one if the marker is missing, or if it
 -- names another incarnation: another run of a server, or another primary's history.
 --
--- KEYS[1]  the marker; beside it is KEYS[1]:counters
+-- KEYS[1]  the marker
+-- KEYS[2]  the counters of promotions; missing in a cluster, and if the user may not use them
 -- ARGV[1]  how many seconds a replica may have been silent if the server needs replicas to write
--- Reply    {the marker's text, its age in microseconds}
+-- Reply    {the marker's text, its age in microseconds}; the error UNGUARDED with the reason if the server lacks what the script needs
 -- Called by Marker for each connection to a server that another may replace, and when the marker has changed.
-local about = redis.call('INFO', 'server') .. '\n' .. redis.call('INFO', 'replication')
-local calls = redis.call('INFO', 'commandstats')
+local answers = {}
+for at, question in ipairs({{'INFO', 'server'}, {'INFO', 'replication'}, {'INFO', 'commandstats'}, {'TIME'}}) do
+  local answer = question[2] and redis.pcall(question[1], question[2]) or redis.pcall(question[1])
+  if type(answer) == 'table' and answer.err then
+    return redis.error_reply('UNGUARDED its scripts cannot call ' .. question[1] .. ': ' .. answer.err)
+  end
+  answers[at] = answer
+end
+local about, calls, time = '\n' .. answers[1] .. '\n' .. answers[2], answers[3], answers[4]
 local function field(name)
   return string.match(about, '\n' .. name .. ':([^\r\n]*)') or ''
+end
+-- SAFETY RULE (protocol §10): without these, one primary looks like another.
+for _, name in ipairs({'run_id', 'role', 'master_replid'}) do
+  if field(name) == '' then
+    return redis.error_reply('UNGUARDED its INFO has no ' .. name)
+  end
 end
 -- SAFETY RULE (protocol §10): a replica's marker says nothing about the leases that its primary grants.
 if field('role') ~= 'master' then
@@ -25,7 +39,6 @@ if field('min_slaves_good_slaves') ~= '' then
     return redis.error_reply('NOREPLICAS this server has lost its replicas')
   end
 end
-local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 -- SAFETY RULE (protocol §10): the run id stays the same if a server is demoted and promoted again. The replication id changes then,
 -- but a restarted server may keep it. So both count. Neither changes if a former primary is promoted again that was only cut off.
@@ -36,10 +49,10 @@ local replicaof = string.match(calls, 'cmdstat_replicaof:calls=(%d+)') or '0'
 -- CONFIG RESETSTAT sets both to zero. That is no promotion, but it would hide the next one. How long it took usually tells one reset from another.
 -- Redis 6 does not show this.
 local reset = string.match(calls, 'cmdstat_config|resetstat:calls=1,usec=(%d+)') or ''
--- Released clients replace a marker with other fields, so these have a key of their own. If it names another server, or if the user may
--- not read it, they count as unchanged.
+-- Released clients replace a marker with other fields, so these have a key of their own. If it names another server, or if it is
+-- missing, they count as unchanged.
 local counters = server .. ':' .. replicaof .. ':' .. reset
-local counted = redis.pcall('GET', KEYS[1] .. ':counters')
+local counted = KEYS[2] and redis.pcall('GET', KEYS[2])
 local known = counters
 if type(counted) == 'string' and string.sub(counted, 1, #server + 1) == server .. ':' then
   known = counted
@@ -54,8 +67,7 @@ local present = server .. ':' .. slaveof .. ' ' .. stamped
 if marker ~= present then
   redis.call('SET', KEYS[1], present)
 end
--- A cluster may refuse both calls. Valkey has its own name for the mode.
-if counted ~= counters and field('redis_mode') .. field('server_mode') ~= 'cluster' then
-  redis.pcall('SET', KEYS[1] .. ':counters', counters)
+if KEYS[2] and counted ~= counters then
+  redis.pcall('SET', KEYS[2], counters)
 end
 return {present, now - stamped}

@@ -28,6 +28,7 @@ scripts! {
     ACQUIRE_FENCED, Grants: "clock" "fence" "acquire_fenced";
     ACQUIRE_SHARED, Grants: "clock" "fence" "readers" "place" "queue" "acquire_shared";
     BATCH, Grants: "fence" "batch";
+    DISPLACE, None: "displace";
     ENTER, Queues: "place" "enter_taken" "clock" "fence" "readers" "queue" "enter";
     EXTEND, Grants: "fence" "raise" "extend";
     EXTEND_SHARED, Grants: "clock" "fence" "raise" "readers" "extend_shared";

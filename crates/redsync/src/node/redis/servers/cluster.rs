@@ -21,6 +21,7 @@ use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::link::Link;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::inquiry::{Replies, ask_all, most_useful_fault};
+use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::servers::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
 };
@@ -32,6 +33,7 @@ use crate::sync::Mutex;
 pub(crate) struct Cluster {
     members: Members,
     pushes: Arc<Pushes>,
+    pub(crate) predecessors: Arc<Predecessors>,
     topology: Mutex<Topology>,
     /// Held while the client asks for the slots.
     asking: tokio::sync::Mutex<()>,
@@ -57,7 +59,13 @@ struct Topology {
 
 impl Cluster {
     pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
-        Self { members, pushes, topology: Mutex::default(), asking: tokio::sync::Mutex::default() }
+        Self {
+            members,
+            pushes,
+            predecessors: Arc::default(),
+            topology: Mutex::default(),
+            asking: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(crate) fn account(&self) -> &Account {
@@ -83,7 +91,6 @@ impl Cluster {
             let value = match self.unless_replaced(slot, &address, link.exchange(command.clone())).await {
                 Ok(value) => value,
                 Err(fault) => {
-                    self.ask_again(&address).await;
                     let has_moved = self.link(slot).await.is_ok_and(|(present, _)| present != address);
                     match fault.applied() == Applied::No && has_moved {
                         true => continue,
@@ -134,7 +141,7 @@ impl Cluster {
     }
 
     /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client learns that this server keeps no
-    /// slots any more. It may still apply the request.
+    /// slots any more. It may still apply the request. After a fault, the client asks who keeps the slot now.
     pub(crate) async fn unless_replaced<T>(
         self: &Arc<Self>,
         slot: Option<u16>,
@@ -144,6 +151,9 @@ impl Cluster {
         let mut answer = pin!(answer);
         loop {
             if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
+                if answer.is_err() {
+                    self.ask_again(address).await;
+                }
                 return answer;
             }
             if !self.topology.lock().links.contains_key(address) {
@@ -257,13 +267,18 @@ impl Cluster {
     }
 
     fn open(&self, address: &HostAndPort) -> Link {
+        Link::member(self.address_of(address), Arc::clone(&self.pushes), Arc::clone(&self.predecessors))
+    }
+
+    /// Returns how to reach a member.
+    pub(crate) fn address_of(&self, address: &HostAndPort) -> Address {
         let Members { login, account, failover, replicas, label, .. } = &self.members;
         // A host that no certificate can name fails when the client connects to it.
         let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp { host: String::new(), port: 0 });
         let label = format!("{label} ({}:{})", address.0, address.1);
         let (login, account, failover, replicas) = (login.clone(), account.clone(), *failover, *replicas);
         let target = Target::Server(endpoint);
-        Link::new(Address { target, login, account, label, failover, replicas }, Arc::clone(&self.pushes))
+        Address { target, login, account, label, failover, replicas }
     }
 
     fn endpoint(&self, (host, port): &HostAndPort) -> Option<Endpoint> {

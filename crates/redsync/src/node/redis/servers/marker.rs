@@ -10,22 +10,30 @@ use std::time::{Duration, Instant};
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::client::Command;
 use crate::node::redis::connect::account::Account;
+use crate::node::redis::connect::endpoint::Endpoint;
+use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, refused};
 use crate::node::redis::keys::{MARKER, marker_in_slot};
 use crate::node::redis::servers::facts::earliest;
+use crate::node::redis::servers::predecessor::{Predecessor, Predecessors, field_of};
 use crate::node::redis::servers::sentinel::{LEFT_WITHIN, Sentinels};
-use crate::node::redis::servers::slots::SlotMap;
-use crate::node::redis::wire::{Broken, Value};
+use crate::node::redis::servers::slots::{SlotMap, has_moved};
+use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
+use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
 /// What one connection knows of its server's marker.
 pub(crate) struct Marker {
     key: String,
+    /// True if the script may use the key with the counters of promotions.
+    has_counters: bool,
     /// Present if sentinels name this server, and may name another.
     pub(crate) sentinels: Option<Arc<Sentinels>>,
     /// How long a former primary that is cut off may go on granting.
     cut_off: Duration,
+    endpoint: Endpoint,
+    predecessors: Arc<Predecessors>,
     /// `None` if the server did not show it.
     known: Mutex<Option<Stamp>>,
 }
@@ -46,50 +54,127 @@ impl Stamp {
     }
 }
 
+/// Where a marker is, and what is known of its server before the script runs.
+pub(crate) struct Site {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) predecessors: Arc<Predecessors>,
+    pub(crate) sentinels: Option<Sentinels>,
+    pub(crate) is_cluster: bool,
+    /// Overrides the server's configuration.
+    pub(crate) cut_off: Option<Duration>,
+}
+
 impl Marker {
-    /// Finds the key of a server's marker, and for how long a former primary may go on granting. `ask` sends a command. `cut_off`
-    /// overrides the server's configuration.
-    pub(crate) async fn on<F: Future<Output = Result<Value, Broken>>>(
+    /// Finds a server's marker on a new connection, and runs the script. `ask` sends a command.
+    ///
+    /// # Errors
+    ///
+    /// If the connection breaks, or if the guard cannot work on this server. After another refusal, the server can still show its locks.
+    /// It grants none before the script succeeds.
+    pub(crate) async fn open<F: Future<Output = Result<Value, Broken>>>(
         ask: impl Fn(Command) -> F,
-        is_cluster: bool,
-        cut_off: Option<Duration>,
-    ) -> Self {
-        const SECOND: Duration = Duration::from_secs(1);
-        let (key, setting, unit, usual, margin) = match is_cluster {
-            // The server looks once a second, and counts whole seconds.
-            false => (MARKER.to_owned(), "min-replicas-max-lag", SECOND, 10, 2 * SECOND),
-            true => {
-                let id = ask(Command::new("CLUSTER").arg("MYID")).await;
-                let map = ask(Command::new("CLUSTER").arg("SLOTS")).await;
-                let slot = match (id, map) {
-                    (Ok(Value::Text(id)), Ok(map)) => {
-                        SlotMap::read(&map, "").and_then(|map| map.home_slot(&String::from_utf8_lossy(&id)))
+        site: Site,
+        account: &Account,
+    ) -> Result<Self, NodeFault> {
+        let Site { endpoint, predecessors, sentinels, mut is_cluster, cut_off } = site;
+        let ask = |command| {
+            let reply = ask(command);
+            async { reply.await.map_err(|broken| disconnect_before_use(&broken)) }
+        };
+        let sentinels = sentinels.map(Arc::new);
+        let mut marker =
+            Self { sentinels, ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors) };
+        loop {
+            if is_cluster {
+                let (id, map) =
+                    (ask(Command::new("CLUSTER").arg("MYID")), ask(Command::new("CLUSTER").arg("SLOTS")));
+                marker.key = marker_in_slot(marker.home_slot(&id.await?, &map.await?, account)?);
+                // While the slot moves, a cluster refuses a script if one of its keys does not exist.
+                marker.has_counters = false;
+            }
+            marker.cut_off = match cut_off {
+                Some(cut_off) => cut_off,
+                None => configured_cut_off(&ask, is_cluster).await?,
+            };
+            if marker.sentinels.is_some() {
+                // Their clients may stay with a former primary for a while, although it is not cut off.
+                marker.cut_off = marker.cut_off.max(LEFT_WITHIN);
+            }
+            let asked = SystemClock.now();
+            let reply = ask(marker.stamping()).await?;
+            match &reply {
+                Value::Error(error) if error.code() == UNGUARDED => return Err(unguarded_by(error, account)),
+                // Neither HELLO nor INFO has shown that it is a member.
+                _ if has_moved(&reply) && !is_cluster => is_cluster = true,
+                Value::Error(error) if !has_moved(&reply) => {
+                    let fault = refused(error.code(), error.details(), account);
+                    match fault.remedy() {
+                        // The user may have only the marker's key, or the server may keep the other one in another shard.
+                        Some(_) if marker.has_counters => marker.has_counters = false,
+                        Some(_) => {
+                            return Err(if is_denied(&fault) { marker.denied(account) } else { fault });
+                        }
+                        None => return Ok(marker),
                     }
-                    _ => None,
-                };
-                // A server without slots grants nothing, so it needs no marker.
-                let key = marker_in_slot(slot.unwrap_or_default());
-                (key, "cluster-node-timeout", Duration::from_millis(1), 15_000, SECOND)
+                }
+                _ => {
+                    marker.stamped(&reply, asked);
+                    return Ok(marker);
+                }
             }
-        };
-        let cut_off = match cut_off {
-            Some(cut_off) => cut_off,
-            None => {
-                let shown = ask(Command::new("CONFIG").arg("GET").arg(setting)).await;
-                unit * number_in(&shown).unwrap_or(usual) + margin
-            }
-        };
-        Self::new(key, cut_off)
+        }
     }
 
-    /// The marker of a server that these sentinels name. Their clients may stay with a former primary for a while, although it is not cut
-    /// off.
-    pub(crate) fn named_by(self, sentinels: Sentinels) -> Self {
-        Self { cut_off: self.cut_off.max(LEFT_WITHIN), sentinels: Some(Arc::new(sentinels)), ..self }
+    const fn new(
+        key: String,
+        cut_off: Duration,
+        endpoint: Endpoint,
+        predecessors: Arc<Predecessors>,
+    ) -> Self {
+        Self {
+            key,
+            has_counters: true,
+            sentinels: None,
+            cut_off,
+            endpoint,
+            predecessors,
+            known: Mutex::new(None),
+        }
     }
 
-    const fn new(key: String, cut_off: Duration) -> Self {
-        Self { key, sentinels: None, cut_off, known: Mutex::new(None) }
+    /// Returns the slot for the marker of a cluster's member, from its answers to `CLUSTER MYID` and `CLUSTER SLOTS`.
+    fn home_slot(&self, id: &Value, map: &Value, account: &Account) -> Result<u16, NodeFault> {
+        if let Value::Error(error) = map {
+            let fault = refused(error.code(), error.details(), account);
+            return Err(match error.code() {
+                "BUSY" | "LOADING" => fault,
+                _ => unguarded(&format!("it refuses CLUSTER SLOTS: {fault}"), fault.remedy()),
+            });
+        }
+        let address = self.endpoint.host_and_port().unwrap_or_default();
+        // A server without slots grants nothing, so it needs no marker.
+        let Some(map) = SlotMap::read(map, &address.0) else { return Ok(0) };
+        let own = match id {
+            Value::Text(id) if map.has_ids() => String::from_utf8_lossy(id).into_owned(),
+            _ => match map.members.iter().find(|member| member.address == address) {
+                Some(member) => member.id.clone(),
+                None => {
+                    let reason =
+                        "neither CLUSTER MYID nor its address shows which member of the cluster it is";
+                    return Err(unguarded(reason, None));
+                }
+            },
+        };
+        Ok(map.home_slot(&own).unwrap_or_default())
+    }
+
+    /// Returns the `cluster-node-timeout` that leads to this cut-off time.
+    pub(crate) const fn node_timeout(cut_off: Duration) -> Duration {
+        cut_off.saturating_sub(SECOND)
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        &self.key
     }
 
     /// Returns another key in the marker's slot.
@@ -98,7 +183,7 @@ impl Marker {
     }
 
     /// The fault if the user may not use the marker.
-    pub(crate) fn denied(&self, account: &Account) -> NodeFault {
+    fn denied(&self, account: &Account) -> NodeFault {
         let (user, key, all) = (account.user(), &self.key, self.beside("*"));
         let message = format!(
             "user {user} may not use the key {key}, which shows failovers (NOPERM); add: ACL SETUSER {user} ~{all}"
@@ -108,9 +193,13 @@ impl Marker {
 
     /// The script that reads the marker, and stamps it if necessary.
     pub(crate) fn stamping(&self) -> Command {
-        let script = Command::new("EVAL").arg(include_str!("../scripts/marker.lua")).number(1);
+        let script = Command::new("EVAL").arg(include_str!("../scripts/marker.lua"));
+        let script = match self.has_counters {
+            true => script.number(2).arg(&self.key).arg(format!("{}:counters", self.key)),
+            false => script.number(1).arg(&self.key),
+        };
         // In whole seconds, so a replica may have been silent for one more.
-        script.arg(&self.key).number(self.cut_off.as_secs().saturating_sub(1).max(1))
+        script.number(self.cut_off.as_secs().saturating_sub(1).max(1))
     }
 
     /// The command that only reads it.
@@ -175,14 +264,76 @@ impl Marker {
         (!left.is_zero()).then_some(left)
     }
 
-    fn age(&self) -> Option<Duration> {
+    /// Returns the least time since the stamp, if it is known.
+    pub(crate) fn age(&self) -> Option<Duration> {
         self.known.lock().as_ref().map(|stamp| stamp.at.elapsed())
+    }
+
+    /// Records that the server has answered a request of `sent` as the primary.
+    ///
+    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no rival. Under sentinels, only their word
+    /// shows that it was not replaced yet.
+    pub(crate) fn note_sight(&self, sent: protocol::Instant) {
+        let seen = self.sentinels.as_ref().map_or(sent, |sentinels| sentinels.last_sight());
+        let known = self.known.lock();
+        if let Some(stamp) = known.as_ref().filter(|stamp| stamp.at.elapsed() >= self.cut_off) {
+            self.predecessors.note_sight(&self.key, &stamp.text, &self.endpoint, self.cut_off, seen);
+        }
+    }
+
+    /// Records that the server has refused a write as a replica.
+    pub(crate) fn note_replica(&self) {
+        if let Some(stamp) = &*self.known.lock() {
+            self.predecessors.note_replica(field_of(&stamp.text, 0));
+        }
+    }
+
+    /// Returns the last uncontested primary that the client has seen in this server's place. That may be this server.
+    pub(crate) fn predecessor(&self) -> Option<Arc<Predecessor>> {
+        self.predecessors.of(&self.key)
     }
 }
 
+/// Returns for how long a cut-off primary may go on granting, by the server's settings or their defaults.
+async fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
+    ask: impl Fn(Command) -> F,
+    is_cluster: bool,
+) -> Result<Duration, NodeFault> {
+    let (setting, unit, usual, margin) = match is_cluster {
+        // The server looks once a second, and counts whole seconds.
+        false => ("min-replicas-max-lag", SECOND, 10, 2 * SECOND),
+        true => ("cluster-node-timeout", Duration::from_millis(1), 15_000, SECOND),
+    };
+    let shown = ask(Command::new("CONFIG").arg("GET").arg(setting)).await?;
+    Ok(unit * number_in(&shown).unwrap_or(usual) + margin)
+}
+
+/// Returns the fault for the script's own error, which says what it lacks.
+fn unguarded_by(error: &ErrorReply, account: &Account) -> NodeFault {
+    let (reason, said) = error.details().split_once(": ").unwrap_or((error.details(), ""));
+    let reason = clean(&account.blank(reason), 80);
+    match reason.rsplit(' ').next().filter(|_| is_denial("", said) || said.contains("NOPERM")) {
+        Some(command) => {
+            let (user, command) = (account.user(), command.to_ascii_lowercase());
+            let reason = format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
+            unguarded(&reason, Some(Remedy::Access))
+        }
+        None => unguarded(&reason, None),
+    }
+}
+
+/// Returns the fault of a server on which the failover guard cannot work.
+fn unguarded(reason: &str, remedy: Option<Remedy>) -> NodeFault {
+    let message = format!(
+        "the failover guard cannot work here: {reason}; with ?failover=off in the URL, locks work, but two clients may \
+         hold one after a failover"
+    );
+    NodeFault::refused(UNGUARDED, message).with_remedy(remedy.unwrap_or(Remedy::Node))
+}
+
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.
-fn number_in(reply: &Result<Value, Broken>) -> Option<u32> {
-    let Ok(Value::Array(parts)) = reply else { return None };
+fn number_in(reply: &Value) -> Option<u32> {
+    let Value::Array(parts) = reply else { return None };
     let Value::Text(text) = parts.get(1)? else { return None };
     std::str::from_utf8(text).ok()?.parse().ok()
 }
@@ -198,11 +349,20 @@ fn stamp(reply: &Value, now: Instant, asked: protocol::Instant) -> Option<Stamp>
 }
 
 /// How often the script runs at most.
-const CHECKED_EVERY: Duration = Duration::from_secs(1);
+const CHECKED_EVERY: Duration = SECOND;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The code of the script's error if the server lacks what it needs.
+const UNGUARDED: &str = "UNGUARDED";
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn marker(cut_off: Duration) -> Marker {
+        Marker::new(MARKER.into(), cut_off, Endpoint::Tcp { host: String::new(), port: 0 }, Arc::default())
+    }
 
     fn reply(text: &str, age: Duration) -> Value {
         let micros = i64::try_from(age.as_micros()).unwrap();
@@ -215,7 +375,7 @@ mod tests {
 
     #[test]
     fn only_the_known_marker_counts_and_a_former_primary_s_time_does_not() {
-        let marker = Marker::new("{}:redsync:marker".into(), Duration::from_secs(5));
+        let marker = marker(Duration::from_secs(5));
         assert_eq!((marker.uptime(), marker.is_known_by(&get("a 1"))), (Uptime::Unknown, false));
         assert!(marker.contested().is_some());
 
@@ -233,13 +393,13 @@ mod tests {
     #[tokio::test]
     async fn a_former_primary_may_go_on_for_two_seconds_more_than_its_replicas_may_be_silent() {
         let shown = Value::Array(["min-replicas-max-lag", "1"].map(|text| Value::Text(text.into())).into());
-        let marker = Marker::on(|_| std::future::ready(Ok(shown.clone())), false, None).await;
-        assert_eq!(marker.contested(), Some(Duration::from_secs(3)));
+        let cut_off = configured_cut_off(|_| std::future::ready(Ok(shown.clone())), false).await;
+        assert_eq!(cut_off.unwrap(), Duration::from_secs(3));
     }
 
     #[test]
     fn a_marker_is_as_old_as_before_if_only_its_counter_differs() {
-        let marker = Marker::new(String::new(), Duration::ZERO);
+        let marker = marker(Duration::ZERO);
         marker.stamped(&reply("a:1 7", Duration::from_secs(60)), SystemClock.now());
         // This reply was faster, so the marker seems to be older.
         marker.stamped(&reply("a:0 7", Duration::from_secs(61)), SystemClock.now());
@@ -249,7 +409,7 @@ mod tests {
 
     #[test]
     fn a_reply_that_is_handled_late_brings_no_older_marker_back() {
-        let marker = Marker::new(String::new(), Duration::ZERO);
+        let marker = marker(Duration::ZERO);
         marker.stamped(&reply("b 2", Duration::ZERO), SystemClock.now());
         marker.stamped(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
         assert!(matches!(marker.uptime(), Uptime::AtLeast(uptime) if uptime < Duration::from_secs(1)));

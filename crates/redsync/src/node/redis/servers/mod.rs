@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod facts;
 pub(crate) mod inquiry;
 pub(crate) mod marker;
+pub(crate) mod predecessor;
 pub(crate) mod replicas;
 pub(crate) mod rounds;
 pub(crate) mod sentinel;

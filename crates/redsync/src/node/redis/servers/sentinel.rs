@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::client::Command;
@@ -45,17 +45,22 @@ impl Watched {
     pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
         let asked = SystemClock.now();
         let lines: Vec<Line> = self.sentinels.iter().map(|_| Line::default()).collect();
-        let is_decided = |answers: &Replies| self.decided(answers).is_some();
-        let login = (&self.login, &self.account);
-        let answers = ask_again(&lines, &self.sentinels, login, &self.question(), is_decided).await;
+        let answers = self.ask(&lines).await;
         match most_named(&answers) {
             Some((Some((host, port)), _)) => {
                 let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
                     NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
                 })?;
-                let said =
-                    Said { asked, named: asked, is_awaited: true, is_replaced: false, waits_since: None };
                 let named = Some((host, port));
+                let is_agreed = self.decided(&answers).as_ref() == Some(&named);
+                let said = Said {
+                    asked,
+                    named: asked,
+                    agreed: if is_agreed { asked } else { Instant::default() },
+                    answering: votes_for(&named, &answers),
+                    is_awaited: true,
+                    is_replaced: false,
+                };
                 let sentinels =
                     Sentinels { watched: self.clone(), lines, server: named, said: watch::Sender::new(said) };
                 Ok((server, sentinels))
@@ -67,6 +72,29 @@ impl Watched {
                 Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
             }
             None => Err(silent(answers)),
+        }
+    }
+
+    /// Returns the answers as soon as most sentinels agree. Waits for the others at most for [`PATIENCE`] after the first address.
+    async fn ask(&self, lines: &[Line]) -> Replies {
+        let (heard, mut so_far) = watch::channel(Replies::new());
+        let is_decided = |answers: &Replies| {
+            heard.send_if_modified(|known| {
+                let is_news = known.len() < answers.len();
+                known.clone_from(answers);
+                is_news
+            });
+            self.decided(answers).is_some()
+        };
+        let others_are_silent = async {
+            _ = so_far.wait_for(|answers| named(answers).any(|named| named.is_some())).await;
+            sleep(PATIENCE).await;
+        };
+        let (login, question) = ((&self.login, &self.account), self.question());
+        tokio::select! {
+            biased;
+            answers = ask_again(lines, &self.sentinels, login, &question, is_decided) => answers,
+            () = others_are_silent => heard.borrow().clone(),
         }
     }
 
@@ -99,12 +127,14 @@ struct Said {
     asked: Instant,
     /// When it sent the last question to which the sentinels have answered with this server.
     named: Instant,
+    /// The same, if more than half of all sentinels have answered so.
+    agreed: Instant,
+    /// How many named this server when the client last heard them all. Requests do not wait for the others again.
+    answering: usize,
     /// False if they did not answer in time. No request waits for them then.
     is_awaited: bool,
     /// True if they name another server.
     is_replaced: bool,
-    /// Since when requests wait for their word. One with a short deadline is over before they count as silent.
-    waits_since: Option<Instant>,
 }
 
 impl Sentinels {
@@ -117,7 +147,7 @@ impl Sentinels {
                 return false;
             }
             // A client that was idle may wait for them, although they were silent.
-            *said = Said { asked: now, is_awaited: said.is_awaited || since >= RECENT, ..*said };
+            *said = Said { asked: now, is_awaited: said.is_awaited || since >= FRESH, ..*said };
             true
         });
         if !is_due {
@@ -134,9 +164,12 @@ impl Sentinels {
     /// Asks them all. Requests need not wait for the slowest.
     async fn hear(&self, asked: Instant) -> Heard {
         let Watched { sentinels, login, account, .. } = &self.watched;
+        let answering = self.said.borrow().answering;
         let is_replaced = |answers: &Replies| {
             let named = self.watched.decided(answers).flatten();
-            if named == self.server {
+            self.note_agreement(asked, answers);
+            let votes = votes_for(&self.server, answers);
+            if named == self.server || votes >= answering && self.judge(answers) == Heard::This {
                 self.note(asked, Heard::This);
             }
             named.is_some() && named != self.server
@@ -144,11 +177,23 @@ impl Sentinels {
         let question = self.watched.question();
         let answers = ask_again(&self.lines, sentinels, (login, account), &question, is_replaced);
         let heard = match timeout(ASKED_EVERY, answers).await {
-            Ok(answers) => self.judge(&answers),
+            Ok(answers) => {
+                self.note_agreement(asked, &answers);
+                let votes = votes_for(&self.server, &answers);
+                // After silence of all, the first answer is not enough.
+                self.said.send_modify(|said| said.answering = if votes > 0 { votes } else { usize::MAX });
+                self.judge(&answers)
+            }
             Err(_) => Heard::Nothing,
         };
         self.note(asked, heard);
         heard
+    }
+
+    fn note_agreement(&self, asked: Instant, answers: &Replies) {
+        if self.watched.decided(answers).as_ref() == Some(&self.server) {
+            self.said.send_modify(|said| said.agreed = said.agreed.max(asked));
+        }
     }
 
     fn judge(&self, answers: &Replies) -> Heard {
@@ -164,10 +209,10 @@ impl Sentinels {
     fn note(&self, asked: Instant, heard: Heard) {
         self.said.send_modify(|said| match heard {
             Heard::This => {
-                *said = Said { named: said.named.max(asked), is_awaited: true, waits_since: None, ..*said };
+                *said = Said { named: said.named.max(asked), is_awaited: true, ..*said };
             }
             Heard::Another => said.is_replaced = true,
-            Heard::Nothing => (said.is_awaited, said.waits_since) = (false, None),
+            Heard::Nothing => said.is_awaited = false,
         });
     }
 
@@ -177,20 +222,41 @@ impl Sentinels {
     ///
     /// If they name another one. The answer that has just arrived does not count then.
     pub(crate) async fn confirm(&self) -> Result<(), NodeFault> {
+        self.await_word(RECENT).await
+    }
+
+    /// As [`confirm`](Self::confirm), before a request. Its answer then need not wait.
+    pub(crate) async fn prepare(&self) -> Result<(), NodeFault> {
+        self.await_word(FRESH).await
+    }
+
+    /// True if [`ask`](Self::ask) and [`prepare`](Self::prepare) would wait for them.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let (now, said) = (SystemClock.now(), *self.said.borrow());
+        let is_awaited = said.is_awaited || now.saturating_since(said.asked) >= FRESH;
+        is_awaited && now.saturating_since(said.named) >= FRESH
+    }
+
+    /// Returns an instant at which the server was certainly not replaced yet.
+    pub(crate) fn last_sight(&self) -> Instant {
+        self.said.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
+    }
+
+    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their silence does not count here.
+    pub(crate) fn recent_sight(&self) -> Option<Instant> {
+        Some(self.last_sight()).filter(|seen| SystemClock.now().saturating_since(*seen) < LEFT_WITHIN)
+    }
+
+    async fn await_word(&self, at_most_old: Duration) -> Result<(), NodeFault> {
         let now = SystemClock.now();
-        let is_settled =
-            |said: &Said| said.is_replaced || !said.is_awaited || now.saturating_since(said.named) < RECENT;
+        let is_settled = |said: &Said| {
+            said.is_replaced || !said.is_awaited || now.saturating_since(said.named) < at_most_old
+        };
         let mut said = *self.said.borrow();
         if !is_settled(&said) {
             let mut changes = self.said.subscribe();
-            // They may have answered just now. No later request may count this wait then.
-            self.said.send_modify(|said| {
-                if !is_settled(said) {
-                    said.waits_since.get_or_insert(now);
-                }
-            });
-            let waited = now.saturating_since(said.waits_since.unwrap_or(now));
-            match timeout(PATIENCE.saturating_sub(waited), changes.wait_for(is_settled)).await {
+            let patience = PATIENCE.saturating_sub(now.saturating_since(said.asked));
+            match timeout(patience, changes.wait_for(is_settled)).await {
                 Ok(Ok(settled)) => said = *settled,
                 _ => self.note(now, Heard::Nothing),
             }
@@ -220,8 +286,11 @@ const RECENT: Duration = Duration::from_secs(2);
 /// For how long a former primary may go on granting leases that count. The sentinels tell each other of a takeover within a second.
 pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long requests wait for them.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// How old their word may be when a request begins, so that it is still recent when the answer arrives.
+const FRESH: Duration = Duration::from_millis(1_500);
+
+/// How long after a question requests wait for them.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(200);
 
 /// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a sentinel may have lost
 /// its configuration.

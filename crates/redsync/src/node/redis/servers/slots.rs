@@ -69,6 +69,7 @@ pub(crate) struct SlotMap {
 /// One server of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
+    /// Its address, if the cluster shows no ids.
     pub(crate) id: String,
     pub(crate) address: HostAndPort,
 }
@@ -97,6 +98,11 @@ impl SlotMap {
         (!map.ranges.is_empty()).then_some(map)
     }
 
+    /// True if the cluster shows the ids of its primaries. No id has a colon.
+    pub(crate) fn has_ids(&self) -> bool {
+        self.ranges.iter().all(|(_, _, primary)| !primary.id.contains(':'))
+    }
+
     /// True if the server at `address` keeps any slots.
     pub(crate) fn has_primary(&self, address: &HostAndPort) -> bool {
         self.ranges.iter().any(|(_, _, primary)| primary.address == *address)
@@ -123,9 +129,9 @@ const UNNAMED: &str = "?";
 /// `asked`.
 fn member(value: &Value, asked: &str) -> Option<Member> {
     let Value::Array(parts) = value else { return None };
-    let [host, Value::Int(port), Value::Text(id), more @ ..] = parts.as_slice() else { return None };
+    let [host, Value::Int(port), more @ ..] = parts.as_slice() else { return None };
     let host = match host {
-        Value::Text(host) if host == UNNAMED.as_bytes() => more.first().and_then(|more| value_of(more, "ip")),
+        Value::Text(host) if host == UNNAMED.as_bytes() => more.get(1).and_then(|more| value_of(more, "ip")),
         Value::Text(host) => Some(host),
         _ => None,
     };
@@ -133,7 +139,11 @@ fn member(value: &Value, asked: &str) -> Option<Member> {
         Some(host) => String::from_utf8(host.clone()).ok()?,
         None => asked.to_owned(),
     };
-    Some(Member { id: String::from_utf8(id.clone()).ok()?, address: (host, u16::try_from(*port).ok()?) })
+    let id = match more.first() {
+        Some(Value::Text(id)) if !id.is_empty() => String::from_utf8(id.clone()).ok()?,
+        _ => format!("{host}:{port}"),
+    };
+    Some(Member { id, address: (host, u16::try_from(*port).ok()?) })
 }
 
 /// Returns the text that belongs to `name` in a reply of names and values.
@@ -230,6 +240,19 @@ mod tests {
         assert_eq!(redirection("3999 :6381", "h"), to("h"));
         assert_eq!(redirection("3999 ?:6381", "h"), Some((3999, Redirected::Unnamed(6381))));
         assert_eq!(redirection("nonsense", "h"), None);
+    }
+
+    #[test]
+    fn without_ids_the_addresses_tell_members_apart() {
+        let range = |first, last, port| {
+            let server = Value::Array(vec![Value::Text("h".into()), Value::Int(port)]);
+            Value::Array(vec![Value::Int(first), Value::Int(last), server])
+        };
+        let read =
+            SlotMap::read(&Value::Array(vec![range(0, 8_000, 1), range(8_001, 16_383, 2)]), "h").unwrap();
+        let with_ids = map(&[(0, 8_000, "a"), (8_001, 16_383, "b")]);
+        assert!(with_ids.has_ids() && !read.has_ids());
+        assert_eq!(read.home_slot(&read.members[1].id), with_ids.home_slot("b"));
     }
 
     #[test]

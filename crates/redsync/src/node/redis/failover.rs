@@ -1,0 +1,361 @@
+//! Extends leases while a new primary takes over.
+//!
+//! An extension on a new primary proves nothing while a *rival*, any other server, may still grant the lock. By the marker alone, that
+//! lasts for the whole cut-off time. The primary that the client has left can shorten it: it extends the lease too, or shows that it
+//! has stopped. The node reports the rest of that time in its fault, and the guard compares it with its own lease.
+//!
+//! A new primary may refuse writes until a replica has copied its data. Its pause begins only then, so it protects the holder as an
+//! extension does. The lease may expire on the server meanwhile. The node *carries* such a lease, and puts it back as soon as it can.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::client::Command;
+use super::connect::address::{Address, Failover, Target};
+use super::connect::connection::Connection;
+use super::connect::link::Link;
+use super::doctor::takeover::{Detector, silence_of};
+use super::keys::Keys;
+use super::servers::facts::field;
+use super::servers::marker::Marker;
+use super::servers::predecessor::{Predecessor, Predecessors};
+use super::servers::sentinel::LEFT_WITHIN;
+use super::takeovers::Progress;
+use super::wire::Value;
+use super::{RedisNode, Server, acquire, scripts};
+use crate::clock::{Clock, SystemClock};
+use crate::node::{Claim, Extended, Holder, IfFree, NodeFault, Released, Succession};
+use crate::protocol::words::in_words;
+use crate::protocol::{Instant, LockName, Token};
+
+impl RedisNode {
+    /// Extends a lease on a node that may fail over.
+    ///
+    /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there, it may grant the lock to another
+    /// client. So the extension fails while there may be a rival, although the server has applied it.
+    pub(super) async fn extend_guarded(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+        let sent = SystemClock.now();
+        let mut is_carried =
+            self.takeovers.lock().progress(&claim.name, &claim.token) == Some(Progress::Carried);
+        let mut extended = self.extend_lease(claim, if is_carried { IfFree::Retake } else { if_free }).await;
+        let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
+        if is_denied && Box::pin(self.was_left_behind(claim, sent)).await {
+            is_carried = true;
+            extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
+        }
+        if let Ok(Extended::HeldByAnother(other)) = &extended
+            && is_carried
+            && Box::pin(self.displace(claim, other)).await
+        {
+            extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
+        }
+        match extended {
+            Ok(extended @ (Extended::Extended(_) | Extended::Retaken)) => {
+                self.takeovers.lock().note_arrival(claim);
+                let live = self.connection_for(&claim.name).await.map_err(NodeFault::perhaps_applied)?;
+                self.confirm_replicas(&claim.name).await?;
+                match live.marker.as_ref().and_then(Marker::contested) {
+                    None => Ok(extended),
+                    Some(left) => Err(Box::pin(self.contested(&live, claim, sent, left)).await),
+                }
+            }
+            // The other lease may end in time.
+            Ok(Extended::HeldByAnother(_)) if is_carried => Err(NodeFault::refused(
+                FAILOVER,
+                "it is a new primary, and has granted the lease to another client",
+            )),
+            Ok(denied) => Ok(denied),
+            Err(fault) => Err(Box::pin(self.failed(fault, claim, sent)).await),
+        }
+    }
+
+    /// Releases a lease on a node that may fail over. A carried lease was held, although the server may lack it.
+    pub(super) async fn release_guarded(
+        &self,
+        name: &LockName,
+        token: &Token,
+        succession: Succession,
+    ) -> Result<Released, NodeFault> {
+        let is_carried = self.takeovers.lock().forget(name, token) == Some(Progress::Carried);
+        match self.release_lease(name, token, succession).await {
+            Ok(Released::NotHeld) if is_carried => Ok(Released::Released),
+            // What is left of the lease expires before the pause ends.
+            Err(fault) if is_carried && fault.code() == Some(NO_REPLICAS) => Ok(Released::Released),
+            released => released,
+        }
+    }
+
+    /// Returns the fault of an extension on a primary whose marker is contested for `left` more.
+    async fn contested(&self, live: &Connection, claim: &Claim, sent: Instant, left: Duration) -> NodeFault {
+        let predecessor = live.marker.as_ref().and_then(Marker::predecessor);
+        let mut rivals = left;
+        if let Some(look) = self.look_back(live, claim).await {
+            self.takeovers.lock().note(&look.predecessor, claim, sent, Progress::Arrived);
+            rivals = look.rivals.map_or(left, |rivals| rivals.min(left));
+        }
+        let message = format!(
+            "it took over from another server, which may still grant this lock for {}",
+            in_words(rivals)
+        );
+        let fault = NodeFault::refused(FAILOVER, message).perhaps_applied().with_rivals_for(rivals);
+        // Half of the expiry is available; see `doctor::takeover`.
+        with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.unseen() + rivals)))
+    }
+
+    /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it from now on.
+    async fn was_left_behind(&self, claim: &Claim, sent: Instant) -> bool {
+        // A lease that has arrived and is gone was deleted on purpose.
+        if self.takeovers.lock().progress(&claim.name, &claim.token).is_some() {
+            return false;
+        }
+        let Ok(live) = self.connection_for(&claim.name).await else { return false };
+        let look = self.look_back(&live, claim).await;
+        let Some(look) = look.filter(|look| look.had_lease) else { return false };
+        self.takeovers.lock().note(&look.predecessor, claim, sent, Progress::Carried);
+        true
+    }
+
+    /// Ends the lease of `other`, a waiter that has come first on the new primary. Its grant does not count, but it would keep the lease
+    /// for the whole pause. Returns false if the lease stays.
+    ///
+    /// Other libraries ignore the pause and trust their grants, so their leases stay.
+    async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
+        let Some(live) = self.sentinel_link().and_then(Link::live) else { return false };
+        let Some(marker) = live.marker.as_ref().filter(|_| other.owner().is_some()) else { return false };
+        let script = scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [marker.key(), "", ""]]);
+        let pause = u64::try_from(marker.cut_off().as_micros()).unwrap_or_default();
+        matches!(live.wire.send(&script.arg(other.token()).number(pause)).await, Ok(Value::Int(1)))
+    }
+
+    /// Returns `fault` with what the guard and its owner need to know.
+    async fn failed(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
+        // With `?replicas=N`, no lease counts that replicas lack.
+        let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
+        let rivals = if is_refusal { self.carry(claim, sent).await } else { None };
+        match rivals {
+            Some(rivals) => fault.with_rivals_for(rivals),
+            None if fault.remedy().is_some() => fault,
+            None => with_least_expiry(fault, claim, self.least_expiry()),
+        }
+    }
+
+    /// Carries the lease through the time in which a new primary refuses writes. Returns for how long rivals may grant the lock, or
+    /// `None` if the pause does not protect this token.
+    ///
+    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its grants counts for `max_expiry`. The
+    /// sentinels must name it, because a primary that is cut off also refuses writes, and its successor's pause may be over.
+    async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
+        let link = self.sentinel_link()?;
+        let live = link.connection().await.ok()?;
+        let (marker, predecessor) = live.marker.as_ref().and_then(|it| Some((it, it.predecessor()?)))?;
+        let sentinels = marker.sentinels.as_ref()?;
+        link.ask_sentinels(sentinels, &live);
+        let (shown, text) = tokio::join!(Shown::by(&live, claim), live.wire.send(&marker.question()));
+        let shown = shown.filter(|shown| shown.succeeds(&predecessor))?;
+        let is_inherited = matches!(text, Ok(Value::Text(text)) if text == predecessor.marker);
+        if !is_inherited || shown.lease == Lease::Another {
+            return None;
+        }
+        sentinels.confirm().await.ok()?;
+        predecessor.note_pause(sentinels.recent_sight()?);
+        if predecessor.longest_gap(Duration::ZERO) >= claim.expiry.as_duration() {
+            return None;
+        }
+        let look = self.ask_predecessor(predecessor, claim).await;
+        let mut takeovers = self.takeovers.lock();
+        // The token must have had the lease, or a guard would outlive a forced release.
+        let is_carried = takeovers.progress(&claim.name, &claim.token) == Some(Progress::Carried);
+        if shown.lease == Lease::Free && !is_carried && !look.had_lease {
+            return None;
+        }
+        takeovers.note(&look.predecessor, claim, sent, Progress::Carried);
+        look.rivals
+    }
+
+    /// Asks the predecessor of the contested primary behind `live`. `None` if there is none, or if it cannot be the only rival.
+    ///
+    /// SAFETY RULE (protocol §10): a primary in between began after the last sight of the predecessor, and ended before this stamp. If
+    /// that is less than an expiry, none of its grants ever counts.
+    async fn look_back(&self, live: &Connection, claim: &Claim) -> Option<LookBack> {
+        let marker = live.marker.as_ref().filter(|marker| marker.contested().is_some())?;
+        let predecessor = marker.predecessor()?;
+        if predecessor.longest_gap(marker.age()?) >= claim.expiry.as_duration() {
+            return None;
+        }
+        let info = text_of(live.wire.send(&Command::new("INFO")).await.ok()?)?;
+        if !(Shown { info, lease: Lease::Free }).succeeds(&predecessor) {
+            return None;
+        }
+        Some(self.ask_predecessor(predecessor, claim).await)
+    }
+
+    /// Asks a primary that was replaced to extend the lease, and what has become of it.
+    async fn ask_predecessor(&self, predecessor: Arc<Predecessor>, claim: &Claim) -> LookBack {
+        predecessor.note_successor();
+        let address = self.address_of(&predecessor);
+        let left_within = self.sentinel_address().map(|_| LEFT_WITHIN);
+        let mut lease = Lease::Free;
+        // A replica has nothing more to tell.
+        if let Some(address) = address.filter(|_| predecessor.grants_for(None).is_none()) {
+            let link = self.takeovers.lock().link(&predecessor, address);
+            let asking = async { Shown::by(&*link.connection().await.ok()?, claim).await };
+            // It may hang, and the request may count without it. So it gets half of the usual deadline.
+            let patience = (claim.expiry.as_duration() / 40).max(Duration::from_millis(25));
+            let shown = timeout(patience, asking).await.ok().flatten();
+            match shown.filter(|shown| shown.field("run_id") == Some(predecessor.run_id())) {
+                Some(shown) if shown.field("role") == Some("slave") => predecessor.note_demotion(),
+                Some(shown) => {
+                    if ["connected_slaves", "min_slaves_good_slaves"].map(|name| shown.field(name))
+                        == [Some("0"); 2]
+                    {
+                        predecessor.note_desertion();
+                    }
+                    lease = shown.lease;
+                }
+                None => link.ask_again(),
+            }
+        }
+        let rivals = match lease {
+            Lease::Extended => Some(Duration::ZERO),
+            Lease::Another => None,
+            Lease::Unchanged | Lease::Free => predecessor.grants_for(left_within),
+        };
+        LookBack { predecessor, rivals, had_lease: matches!(lease, Lease::Extended | Lease::Unchanged) }
+    }
+
+    /// Returns how to reach a former primary. `None` if its address has moved to its successor.
+    fn address_of(&self, predecessor: &Predecessor) -> Option<Address> {
+        let endpoint = predecessor.endpoint.clone();
+        let address = match &self.server {
+            Server::Cluster(cluster) => cluster.address_of(&endpoint.host_and_port()?),
+            _ => self.sentinel_address()?.clone(),
+        };
+        Some(Address { target: Target::Server(endpoint), failover: Failover::Never, replicas: 0, ..address })
+    }
+
+    fn sentinel_address(&self) -> Option<&Address> {
+        Some(&self.sentinel_link()?.shared.dialler.address)
+    }
+
+    fn sentinel_link(&self) -> Option<&Link> {
+        let Server::Link(link) = &self.server else { return None };
+        matches!(link.shared.dialler.address.target, Target::Watched(_)).then_some(link)
+    }
+
+    /// Returns the connection on which the server of the lock `name` has just answered. If that is gone, the next one shows the same: a
+    /// server that has taken over since has a new marker.
+    async fn connection_for(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
+        match &self.server {
+            Server::Link(link) => link.connection().await,
+            Server::Cluster(cluster) => cluster.link_of(name).await?.connection().await,
+            Server::Client { .. } => {
+                Err(NodeFault::unreachable("the program's client has no failover guard"))
+            }
+        }
+    }
+
+    /// Returns the shortest expiry that outlasts a crash of the primary, if the servers' settings are known.
+    fn least_expiry(&self) -> Option<Duration> {
+        let predecessors: &Predecessors = match &self.server {
+            Server::Link(link) => &link.shared.dialler.predecessors,
+            Server::Cluster(cluster) => &cluster.predecessors,
+            Server::Client { .. } => return None,
+        };
+        let primary = predecessors.any()?;
+        let (detector, silence) = match (&self.server, self.sentinel_address().map(|address| &address.target))
+        {
+            (Server::Cluster(_), _) => (Detector::Cluster, Marker::node_timeout(primary.cut_off)),
+            (_, Some(Target::Watched(watched))) => match primary.silence.get() {
+                Some(silence) => (Detector::Sentinels, *silence),
+                None => {
+                    // The answer serves the next fault, because this one must not wait.
+                    if self.takeovers.lock().is_time_to_ask() {
+                        let watched = watched.clone();
+                        tokio::spawn(
+                            async move { silence_of(&watched).await.map(|it| primary.silence.set(it)) },
+                        );
+                    }
+                    return None;
+                }
+            },
+            _ => (Detector::Provider, primary.unseen()),
+        };
+        Some(detector.least_expiry(silence, primary.cut_off))
+    }
+}
+
+/// Adds to `fault` which expiry outlasts the failover, if that is longer than the claim's.
+fn with_least_expiry(fault: NodeFault, claim: &Claim, least: Option<Duration>) -> NodeFault {
+    match least.filter(|least| *least > claim.expiry.as_duration()) {
+        Some(least) => {
+            let seconds = least.as_millis().div_ceil(1_000);
+            fault.followed_by(&format!("; outlasting such a failover takes an expiry of at least {seconds}s"))
+        }
+        None => fault,
+    }
+}
+
+/// What a former primary means for one extension.
+struct LookBack {
+    predecessor: Arc<Predecessor>,
+    /// For how much longer it may grant the lock. `None` if it has not told.
+    rivals: Option<Duration>,
+    /// True if it has shown that the token has the lease.
+    had_lease: bool,
+}
+
+/// What a server says about itself, and about one lease.
+struct Shown {
+    info: String,
+    lease: Lease,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lease {
+    Extended,
+    /// The token has it, but the server refuses writes.
+    Unchanged,
+    /// The name is free, or the server does not say.
+    Free,
+    Another,
+}
+
+impl Shown {
+    /// Asks the server to extend the lease, without a look at its marker. The script writes only if the token has the lease, so a
+    /// refusal proves that too.
+    async fn by(live: &Connection, claim: &Claim) -> Option<Self> {
+        let [info, reply] = live.wire.send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
+        let info = text_of(info.await.ok()?)?;
+        let lease = match reply.await.ok()? {
+            Value::Int(1) => Lease::Extended,
+            Value::Array(_) => Lease::Another,
+            // Before Redis 7.0, the error of a command in a script is a part of the script's error.
+            Value::Error(error) if error.code() == NO_REPLICAS || error.details().contains(NO_REPLICAS) => {
+                Lease::Unchanged
+            }
+            _ => Lease::Free,
+        };
+        Some(Self { info, lease })
+    }
+
+    /// True if the server is another primary, and followed `predecessor` until it was promoted.
+    fn succeeds(&self, predecessor: &Predecessor) -> bool {
+        self.field("role") == Some("master")
+            && self.field("run_id").is_some_and(|id| id != predecessor.run_id())
+            && self.field("master_replid2") == Some(predecessor.replication_id())
+    }
+
+    fn field(&self, name: &str) -> Option<&str> {
+        field(&self.info, name)
+    }
+}
+
+fn text_of(value: Value) -> Option<String> {
+    let Value::Text(text) = value else { return None };
+    Some(String::from_utf8_lossy(&text).into_owned())
+}
+
+const FAILOVER: &str = "FAILOVER";
+const NO_REPLICAS: &str = "NOREPLICAS";

@@ -1,0 +1,154 @@
+//! What a client remembers of a primary, in case another server takes over.
+//!
+//! Each answer of an uncontested primary is a *sight* of it. After a takeover, the last sight bounds how long any primary in between
+//! can have lasted. `failover` draws the conclusions for a holder.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::clock::{Clock, SystemClock};
+use crate::node::redis::connect::endpoint::Endpoint;
+use crate::protocol::Instant;
+use crate::sync::Mutex;
+
+/// The last uncontested primary of a node, or of each shard of a cluster, by the key of its marker.
+#[derive(Default)]
+pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
+
+impl Predecessors {
+    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced before `seen`.
+    pub(crate) fn note_sight(
+        &self,
+        key: &str,
+        text: &[u8],
+        endpoint: &Endpoint,
+        cut_off: Duration,
+        seen: Instant,
+    ) {
+        let mut known = self.0.lock();
+        match known.get(key) {
+            Some(same) if same.marker == text => {
+                let mut fate = same.fate.lock();
+                fate.seen = fate.seen.max(seen);
+                // An address may lead to a replica for a moment, and then to this primary again.
+                fate.demoted = fate.demoted.filter(|demoted| *demoted > seen);
+            }
+            _ => {
+                let fate = Mutex::new(Fate {
+                    seen,
+                    longest_gap: Duration::ZERO,
+                    demoted: None,
+                    replaced: None,
+                    is_deserted: false,
+                });
+                let (marker, endpoint) = (text.to_vec(), endpoint.clone());
+                let primary = Predecessor { marker, endpoint, cut_off, silence: OnceLock::new(), fate };
+                known.insert(key.to_owned(), Arc::new(primary));
+            }
+        }
+    }
+
+    /// Records that the server with this run id is a replica now.
+    pub(crate) fn note_replica(&self, run_id: &str) {
+        let known = self.0.lock();
+        known.values().filter(|it| it.run_id() == run_id).for_each(|it| it.note_demotion());
+    }
+
+    pub(crate) fn of(&self, key: &str) -> Option<Arc<Predecessor>> {
+        self.0.lock().get(key).cloned()
+    }
+
+    /// Returns any of them. The primaries of a cluster have the same settings.
+    pub(crate) fn any(&self) -> Option<Arc<Predecessor>> {
+        self.0.lock().values().next().cloned()
+    }
+}
+
+/// One primary, from its stamp until it is replaced.
+pub(crate) struct Predecessor {
+    /// The text of its marker.
+    pub(crate) marker: Vec<u8>,
+    pub(crate) endpoint: Endpoint,
+    /// How long it may go on granting when it is cut off.
+    pub(crate) cut_off: Duration,
+    /// How long it may be silent before the sentinels replace it, once they have said so.
+    pub(crate) silence: OnceLock<Duration>,
+    fate: Mutex<Fate>,
+}
+
+#[derive(Clone, Copy)]
+struct Fate {
+    seen: Instant,
+    /// The longest time that preceded a sight of a successor.
+    longest_gap: Duration,
+    /// When the client learnt that it is a replica.
+    demoted: Option<Instant>,
+    /// When the client first saw a successor.
+    replaced: Option<Instant>,
+    /// True if it refused writes after that, because all its replicas had left it.
+    is_deserted: bool,
+}
+
+impl Predecessor {
+    pub(crate) fn run_id(&self) -> &str {
+        field_of(&self.marker, 0)
+    }
+
+    pub(crate) fn replication_id(&self) -> &str {
+        field_of(&self.marker, 1)
+    }
+
+    /// Returns the time since the last sight.
+    pub(crate) fn unseen(&self) -> Duration {
+        SystemClock.now().saturating_since(self.fate.lock().seen)
+    }
+
+    /// Returns how long a primary can have lasted between this one and a successor whose stamp has this `age`.
+    pub(crate) fn longest_gap(&self, age: Duration) -> Duration {
+        self.unseen().saturating_sub(age).max(self.fate.lock().longest_gap)
+    }
+
+    /// Records that a successor without a stamp was the primary at `seen`. That counts as a sight, because its pause has not begun.
+    pub(crate) fn note_pause(&self, seen: Instant) {
+        let longest_gap = self.longest_gap(Duration::ZERO);
+        let mut fate = self.fate.lock();
+        (fate.seen, fate.longest_gap) = (fate.seen.max(seen), longest_gap);
+    }
+
+    /// Records that another server has taken over.
+    pub(crate) fn note_successor(&self) {
+        self.fate.lock().replaced.get_or_insert_with(|| SystemClock.now());
+    }
+
+    pub(crate) fn note_demotion(&self) {
+        self.fate.lock().demoted = Some(SystemClock.now());
+    }
+
+    /// Records that it refuses writes and has no replica.
+    ///
+    /// SAFETY RULE (protocol §10): ask it only after the client has seen its successor. Before that, its replicas may come back for good.
+    pub(crate) fn note_desertion(&self) {
+        self.fate.lock().is_deserted = true;
+    }
+
+    /// Returns for how much longer it may grant leases that count. `None` if it is not known to have stopped. `left_within` is how soon
+    /// sentinels send its clients away, if there are any.
+    ///
+    /// SAFETY RULE (protocol §10): a replica grants again only after a promotion, with a new stamp. A deserted primary may get a replica
+    /// back, so only the sentinels end its time.
+    pub(crate) fn grants_for(&self, left_within: Option<Duration>) -> Option<Duration> {
+        let fate = *self.fate.lock();
+        if fate.demoted.is_some() {
+            return Some(Duration::ZERO);
+        }
+        let end = fate.replaced.filter(|_| fate.is_deserted)? + left_within?;
+        Some(end.saturating_since(SystemClock.now()))
+    }
+}
+
+/// Reads a marker's text, `RUN_ID:REPLICATION_ID:PROMOTIONS STAMP`.
+pub(crate) fn field_of(marker: &[u8], index: usize) -> &str {
+    let field = marker.split(|byte| *byte == b':').nth(index).unwrap_or_default();
+    std::str::from_utf8(field).unwrap_or_default()
+}

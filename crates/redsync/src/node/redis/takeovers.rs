@@ -1,0 +1,106 @@
+//! What a node keeps while new primaries take over: connections to the former ones, and how far each lease has come.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::connect::address::Address;
+use super::connect::link::Link;
+use super::servers::predecessor::Predecessor;
+use crate::clock::{Clock, SystemClock};
+use crate::node::Claim;
+use crate::protocol::{Instant, LockName, Token};
+
+/// The takeovers during which a node has extended leases. Empty at all other times.
+#[derive(Default)]
+pub(crate) struct Takeovers {
+    all: Vec<Takeover>,
+    /// When the node last asked the sentinels for their settings.
+    asked: Option<Instant>,
+}
+
+struct Takeover {
+    predecessor: Arc<Predecessor>,
+    link: Option<Arc<Link>>,
+    /// How far each lease has come, and when it ends.
+    leases: HashMap<(LockName, Token), (Progress, Instant)>,
+    /// When nothing needs this any more.
+    end: Instant,
+}
+
+/// How far a lease has come on its way to the new primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// The token had the lease, but the new primary has not extended it yet. The node may put it back.
+    Carried,
+    Arrived,
+}
+
+impl Takeovers {
+    /// Returns how far this token's lease has come. Drops the takeovers that are over.
+    pub(crate) fn progress(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
+        if self.all.is_empty() {
+            return None;
+        }
+        let (now, key) = (SystemClock.now(), (name.clone(), token.clone()));
+        self.all.retain(|takeover| now < takeover.end);
+        let latest = self.all.iter().rev().find_map(|takeover| takeover.leases.get(&key));
+        latest.filter(|(_, end)| now < *end).map(|(progress, _)| *progress)
+    }
+
+    /// Records the progress of a lease by a request of `sent`.
+    pub(crate) fn note(
+        &mut self,
+        predecessor: &Arc<Predecessor>,
+        claim: &Claim,
+        sent: Instant,
+        progress: Progress,
+    ) {
+        let (takeover, end) = (self.after(predecessor), sent + claim.expiry.as_duration());
+        takeover.leases.insert((claim.name.clone(), claim.token.clone()), (progress, end));
+        takeover.end = takeover.end.max(end);
+    }
+
+    /// Records that the present primary has extended the lease.
+    pub(crate) fn note_arrival(&mut self, claim: &Claim) {
+        for takeover in &mut self.all {
+            if let Some((progress, _)) = takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone())) {
+                *progress = Progress::Arrived;
+            }
+        }
+    }
+
+    /// Forgets a lease, and returns how far it had come.
+    pub(crate) fn forget(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
+        let progress = self.progress(name, token);
+        for takeover in &mut self.all {
+            takeover.leases.remove(&(name.clone(), token.clone()));
+        }
+        progress
+    }
+
+    /// Returns the connection to a former primary, which is at `address`.
+    pub(crate) fn link(&mut self, predecessor: &Arc<Predecessor>, address: Address) -> Arc<Link> {
+        Arc::clone(self.after(predecessor).link.get_or_insert_with(|| Arc::new(Link::unreported(address))))
+    }
+
+    /// True if the caller may ask the sentinels for their settings. They may refuse, and each lease fails again and again.
+    pub(crate) fn is_time_to_ask(&mut self) -> bool {
+        let now = SystemClock.now();
+        let is_due = self.asked.is_none_or(|asked| now.saturating_since(asked) >= ASKED_EVERY);
+        self.asked = if is_due { Some(now) } else { self.asked };
+        is_due
+    }
+
+    fn after(&mut self, predecessor: &Arc<Predecessor>) -> &mut Takeover {
+        let found = self.all.iter().position(|takeover| Arc::ptr_eq(&takeover.predecessor, predecessor));
+        let index = found.unwrap_or_else(|| {
+            let (predecessor, end) = (Arc::clone(predecessor), SystemClock.now() + predecessor.cut_off);
+            self.all.push(Takeover { predecessor, link: None, leases: HashMap::new(), end });
+            self.all.len() - 1
+        });
+        &mut self.all[index]
+    }
+}
+
+const ASKED_EVERY: Duration = Duration::from_secs(5);
