@@ -299,7 +299,7 @@ fn each_primary_of_a_cluster_is_examined() {
     let evicting = cluster.server(1);
     evicting.command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru"]);
     let machine = Machine::with_urls(&cluster.url());
-    let guarded = machine.redsync(&["doctor", "--restart-guard", "on"]);
+    let guarded = machine.redsync(["doctor", "--restart-guard", "on"]);
     assert_eq!(guarded.code, Some(69), "a new cluster does not vote yet: {guarded}");
     let (code, text) = doctor(&machine);
     assert_eq!(code, Some(1), "without the restart guard, `run` gets a lock at once: {text}");

@@ -76,6 +76,7 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
     if matches!(provider, Provider::Envoy | Provider::EnvoyWithPassword | Provider::Twemproxy) {
         // They have no SCAN. An empty list would be a lie.
         assert_eq!((ls.code, ls.stdout.as_str()), (Some(69), ""), "{ls}");
+        assert!(ls.stderr.contains("SCAN"), "{ls}");
     } else {
         let is_listed = ls.stdout.lines().any(|line| line.starts_with("job ") && line.contains("ann"));
         assert!(ls.code == Some(0) && is_listed, "{ls}");

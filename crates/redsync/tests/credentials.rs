@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redsync::redis::Credentials;
 use redsync::{Guard, Redsync, Remedy};
-use redsync_testkit::{Front, RedisServer, wait_until};
+use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, wait_until};
 
 use crate::support::{DEADLINE, assert_contains, over, with_causes};
 
@@ -100,6 +100,39 @@ async fn a_waiter_outlasts_a_password_that_arrives_after_the_server_has_changed(
     *password.lock().unwrap() = Some("token-two");
 
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_function_replaces_a_token_that_has_expired_without_a_connection() {
+    let server = server();
+    let password = Arc::new(Mutex::new("token-one"));
+    let shared = Arc::clone(&password);
+    let builder = Redsync::builder().urls([format!("redis://{}", server.address())]).credentials(move |_| {
+        let password = *shared.lock().unwrap();
+        async move {
+            // Longer than a new connection waits if it has former credentials.
+            tokio::time::sleep(Duration::from_millis(800)).await;
+            Ok(Credentials::new("app", password))
+        }
+    });
+    let redsync = builder.connect().await.unwrap();
+    server.command(&["ACL", "SETUSER", "app", "resetpass", ">token-two"]);
+    server.command(&["CLIENT", "KILL", "USER", "app"]);
+    *password.lock().unwrap() = "token-two";
+
+    redsync.mutex("name").wait(DEADLINE).lock().await.unwrap().unlock().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_whose_login_has_ended_is_replaced() {
+    let is_logged_out = Arc::new(Mutex::new(true));
+    let server = Liar::start(move |stage, _| {
+        let is_refused = stage == Stage::Extend && std::mem::take(&mut *is_logged_out.lock().unwrap());
+        is_refused.then(|| Lie::Reply(b"-NOAUTH Authentication required.\r\n".to_vec()))
+    });
+    let guard = over([server.url()]).mutex("name").timeout_factor(0.25).lock().await.unwrap();
+    guard.extend().await.unwrap();
+    assert_eq!(server.connections(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,7 +28,7 @@ async fn every_first_call_waits_for_its_connection() {
         async { assert!(client().mutex("try").fenced().try_lock().await.unwrap().is_some()) },
         async { drop(client().mutex("queue").fenced().wait(moment).lock().await.unwrap()) },
         async {
-            drop(client().mutex("poll").wait(Wait::up_to(moment).retry_delay(moment)).lock().await.unwrap())
+            drop(client().mutex("poll").wait(Wait::up_to(moment).retry_delay(moment)).lock().await.unwrap());
         },
         async { drop(client().lock_all(["a", "b"]).wait(moment).lock().await.unwrap()) },
         async { drop(client().semaphore("slots", 2).wait(moment).acquire().await.unwrap()) },

@@ -106,7 +106,7 @@ async fn the_documented_permissions_suffice_for_locks() {
     let lease = guard.into_lease();
     second.adopt(&lease).await.unwrap().unlock().await.unwrap();
     hand_over(&first, &second, "lock:a").await;
-    assert_eq!(server.command_count("publish"), 1, "the server pushed the grant");
+    assert_eq!(server.command_count("publish"), 2, "the subscription's proof, and the grant");
     assert_eq!(server.keys(), Vec::<String>::new());
 }
 
@@ -130,7 +130,7 @@ async fn the_documented_permissions_suffice_for_fenced_locks() {
     holder.unlock().await.unwrap();
     let next = timeout(DEADLINE, waiter).await.expect("the lock is handed over").unwrap();
     assert!(next.fence() > fence);
-    assert_eq!(server.command_count("publish"), 1, "the server pushed the grant");
+    assert_eq!(server.command_count("publish"), 2, "the subscription's proof, and the grant");
     next.unlock().await.unwrap();
     assert_eq!(server.keys(), ["{lock:a}:redsync:fence"]);
 }
@@ -167,7 +167,11 @@ async fn hands_no_lock_over(server: &RedisServer, restricted: &Redsync) {
     let error = restricted.mutex("lock:a").release(&lease).await.unwrap_err();
 
     assert_contains(&error.to_string(), &["+set"]);
-    assert_eq!(server.command_count("publish"), 0, "the waiter was notified");
+    assert_eq!(
+        server.command_count("publish"),
+        1,
+        "more than the subscription's proof: the waiter was notified"
+    );
     assert!(timeout(Duration::from_millis(100), &mut waiter).await.is_err(), "two clients hold the lock");
     all.mutex("lock:a").release(&lease).await.unwrap();
     timeout(DEADLINE, waiter).await.expect("the waiter kept its place").unwrap().unlock().await.unwrap();

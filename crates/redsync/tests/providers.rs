@@ -156,6 +156,8 @@ async fn a_waiter_does_not_trust_a_grant_for_which_publish_counted_nobody() {
     let server = RedisServer::start();
     take_turns_with(&server, &[Provider::RedisEnterprise.quirks(), vec![PublishCountsZero]].concat()).await;
     take_turns_with(&server, &[InfoWithout("master_replid"), PublishCountsZero]).await;
+    // This one looks like a whole Redis.
+    take_turns_with(&server, &[PublishCountsZero]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,7 +71,7 @@ impl LeaseSet {
             match uptime.map(|uptime| quarantine.vote(uptime, self.core.clock.now().saturating_since(sent))) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
-                    withheld.push(NodeError::Withheld { node: node.to_string(), wait })
+                    withheld.push(NodeError::Withheld { node: node.to_string(), wait });
                 }
                 Err(source) => withheld.push(NodeError::Failed { node: node.to_string(), source }),
             }

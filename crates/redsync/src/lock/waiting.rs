@@ -56,7 +56,8 @@ pub(crate) async fn wait_in_queue(
             attempt.leases().propose(proposed);
         }
         let has_time = || !is_try || core.time_until(end) > settings.timeout();
-        if !has_asked && !(waiters.is_contended(&settings.name, || core.clock.now()) && has_time()) {
+        let is_in_vain = has_asked || waiters.is_contended(&settings.name, || core.clock.now()) && has_time();
+        if !is_in_vain {
             attempt.ask().await;
             if std::mem::take(&mut may_be_stale) && attempt.has_reconnected().await {
                 drop(attempt);

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use super::client::{Command, Effect, Reply};
-use super::connect::abilities::Abilities;
+use super::connect::abilities::{Abilities, Proof};
 use super::connect::connection::Connection;
-use super::connect::link::{DEMOTED, Link, SUBSCRIBED, Shared};
-use super::keys::Key;
-use super::scripts::{BATCH, Script};
+use super::connect::link::{DEMOTED, LOGGED_OUT, Link, SUBSCRIBED, Shared};
+use super::keys::{self, Key};
+use super::scripts::{BATCH, ECHO, Script};
 use super::servers::marker::Marker;
 use super::servers::sentinel::Sentinels;
 use super::servers::slots::has_moved;
@@ -141,7 +141,7 @@ impl RedisNode {
     /// True if the caller should repeat the refused request. The server could not write, so it applied
     /// nothing, and its connection was given up. The next one may reach the new primary.
     pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
-        fault.code().is_some_and(|code| DEMOTED.contains(&code) || code == SUBSCRIBED)
+        fault.code().is_some_and(|code| DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code))
             && matches!(&self.server, Server::Link(link) if link.live().is_none())
     }
 }
@@ -274,7 +274,12 @@ impl Link {
     ///
     /// The caller's next request uses this connection or a later one. On a later one, it has to subscribe
     /// again.
-    pub(crate) async fn subscribe(&self, verb: &str, channel: &str) -> Result<bool, NodeFault> {
+    pub(crate) async fn subscribe(
+        &self,
+        name: &LockName,
+        verb: &str,
+        channel: &str,
+    ) -> Result<bool, NodeFault> {
         let live = match self.live() {
             Some(live) => live,
             None => Box::pin(self.connection()).await?,
@@ -284,7 +289,19 @@ impl Link {
         }
         let subscribing = || async {
             let subscribe = Command::new(verb).arg(channel);
-            let reply = Exchange::begin(&self.shared, Arc::clone(&live), subscribe).await;
+            let begin = |command| Exchange::begin(&self.shared, Arc::clone(&live), command);
+            let proving = async {
+                let proof = &live.abilities.counts_receivers;
+                if proof.get() == Proof::Open {
+                    let keys = keys::spread(name, 2);
+                    let keys: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
+                    proof.settle(matches!(
+                        begin(ECHO.by_source(&keys).arg(channel)).await,
+                        Ok(Value::Int(1..))
+                    ));
+                }
+            };
+            let (reply, ()) = tokio::join!(biased; begin(subscribe), proving);
             let harmful = &self.shared.dialler.harmful_subscriptions;
             match &reply {
                 Ok(_) => _ = harmful.compare_exchange(1, 0, Relaxed, Relaxed),

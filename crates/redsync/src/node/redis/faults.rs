@@ -82,29 +82,33 @@ fn in_plain_words(text: &str) -> String {
 
 /// Returns the reason if the server runs no scripts. `reply` is the one to the script that does nothing.
 ///
-/// A denial or a redirection is about the script's key. A lock has other keys.
+/// Any other error may be about the script's key, or about the shard of that key. A lock has other keys.
 pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> {
     let Value::Error(error) = reply else { return None };
-    let (code, details) = (error.code(), error.details());
-    if is_denial(code, details)
-        || ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "OOM", "READONLY"].contains(&code)
-    {
-        return None;
-    }
-    let said = details.split_once(", with args").map_or(details, |(said, _)| said);
-    let said = clean(&account.blank(said), QUOTED);
-    let message =
-        format!("it runs no scripts, which locks need; load its Lua module, or turn Lua on ({code} {said})");
-    let fault = NodeFault::unreachable(message);
-    // A proxy also answers with an error while its server is down.
-    let words = said.to_ascii_lowercase();
-    let is_lasting = ["unknown", "unsupported", "not supported", "disabled", "not allowed"]
-        .iter()
-        .any(|word| words.contains(word));
-    Some(match is_lasting {
-        true => fault.with_remedy(Remedy::Node),
-        false => refused(code, details, account),
+    let said = error.details().split(", with args").next().unwrap_or_default();
+    says_unsupported(&format!("{} {said}", error.code())).then(|| {
+        let (code, said) = (error.code(), clean(&account.blank(said), QUOTED));
+        let message = format!(
+            "it runs no scripts, which locks need; load its Lua module, or turn Lua on ({code} {said})"
+        );
+        NodeFault::unreachable(message).with_remedy(Remedy::Node)
     })
+}
+
+/// True if an error says that the server lacks a command. Servers and proxies have no common code for that.
+fn says_unsupported(error: &str) -> bool {
+    const WORDS: [&str; 8] = [
+        "unknown",
+        "unsupported",
+        "not support",
+        "disabled",
+        "not allowed",
+        "not available",
+        "invalid request",
+        "keyless",
+    ];
+    let error = error.to_ascii_lowercase();
+    WORDS.iter().any(|word| error.contains(word))
 }
 
 /// True if the server has refused the user or the password. Servers before Redis 6 and proxies have no code for that.
@@ -120,14 +124,21 @@ pub(crate) fn is_passing(code: &str, detail: &str) -> bool {
 
 /// True if the server lacks a command, or the user may not run it.
 pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
-    fault.code().is_some_and(|code| {
-        !["NOAUTH", "WRONGPASS", "DENIED"].contains(&code) && !is_passing(code, &fault.to_string())
-    }) && (fault.remedy() != Some(Remedy::Access) || is_denied(fault))
+    fault.code().is_some() && (is_denied(fault) || says_unsupported(&fault.to_string()))
+}
+
+/// True if the server has refused one command, and may serve others.
+pub(crate) fn is_about_the_command(fault: &NodeFault) -> bool {
+    let is_of_login =
+        fault.code() == Some("NOAUTH") || fault.remedy() == Some(Remedy::Access) && !is_denied(fault);
+    fault.code().is_some_and(|code| !is_passing(code, &fault.to_string())) && !is_of_login
 }
 
 /// True if the server refuses a command because its connection has subscribed to a channel. RESP3 permits all commands there.
 pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
-    error.details().to_ascii_uppercase().contains("UNSUBSCRIBE")
+    // Errors quote keys, so one word is not enough.
+    error.code() == "ERR"
+        && ["UNSUBSCRIBE", "PING", "allowed"].iter().all(|word| error.details().contains(word))
 }
 
 /// Says what answered, if it is not Redis.

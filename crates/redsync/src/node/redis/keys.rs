@@ -64,6 +64,12 @@ impl<'a> Keys<'a> {
     }
 }
 
+/// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does, so that the user's key patterns fit.
+pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
+    let (prefix, own) = (name.as_str().split(['{', '}']).next().unwrap_or_default(), rand::random::<u64>());
+    (0..count).map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}")).collect()
+}
+
 /// The marker of a server that another may replace. No lock's name may contain this.
 pub(crate) const MARKER: &str = "{}:redsync:marker";
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::client::{Command, Effect, Messages, Reply};
+use super::connect::abilities::Proof;
 use super::keys::Keys;
 use super::native::Left;
 use super::replies::{entered, holder_with_time, numbers, unexpected};
@@ -65,7 +66,8 @@ impl RedisNode {
 
     /// True if the subscription may be on another shard than the lock.
     fn may_lose_pushes(&self, name: &LockName) -> bool {
-        !matches!(self.server, Server::Client { .. }) && !self.abilities(name, |abilities| abilities.is_whole)
+        !matches!(self.server, Server::Client { .. })
+            && self.abilities(name, |abilities| abilities.counts_receivers.get() != Proof::Holds)
     }
 
     /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an empty text if
@@ -80,13 +82,13 @@ impl RedisNode {
                     }
                     false => ('P', "SUBSCRIBE", keys::channel(client)),
                 };
-                (link.subscribe(verb, &channel).await?, kind, channel)
+                (link.subscribe(name, verb, &channel).await?, kind, channel)
             }
             Server::Cluster(cluster) => {
                 let slot = slot_of(name.as_str().as_bytes());
                 let (address, link) = cluster.link(Some(slot)).await?;
                 let channel = keys::channel_in_slot(client, slot);
-                let subscribing = link.subscribe("SSUBSCRIBE", &channel);
+                let subscribing = link.subscribe(name, "SSUBSCRIBE", &channel);
                 (cluster.unless_replaced(Some(slot), &address, subscribing).await?, 'S', channel)
             }
             Server::Client { client: own, channels, number, .. } => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::client::Reply;
-use super::faults::is_lasting_refusal;
+use super::faults::is_about_the_command;
 use crate::node::{Entered, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
 use crate::protocol::{Fence, Proposal, Ticket};
 
@@ -64,7 +64,7 @@ pub(crate) fn looked(reply: &Reply) -> Option<Look> {
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
     match reply {
         Ok(Reply::Text(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        Err(fault) if !is_lasting_refusal(&fault) => Err(fault),
+        Err(fault) if !is_about_the_command(&fault) => Err(fault),
         _ => Ok(String::new()),
     }
 }

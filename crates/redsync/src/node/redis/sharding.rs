@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::client::{Command, Effect};
 use super::connect::abilities::Proof;
 use super::wire::Value;
-use super::{RedisNode, scripts};
+use super::{RedisNode, keys, scripts};
 use crate::protocol::LockName;
 
 impl RedisNode {
@@ -24,11 +24,7 @@ impl RedisNode {
         }
         let busy = self.plain_connection(Effect::Grants).filter(|(_, live)| live.wire.is_busy());
         let Some((_, live)) = busy.filter(|(_, live)| live.abilities.unsharded.begin()) else { return false };
-        // The beginning of a lock's name fits the user's key patterns.
-        let (prefix, own) =
-            (name.as_str().split(['{', '}']).next().unwrap_or_default(), rand::random::<u64>());
-        let keys: Vec<String> =
-            (0..KEYS).map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}")).collect();
+        let keys = keys::spread(name, KEYS);
         let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
         drop(live.wire.send(&scripts::SPREAD.by_source(&parts)));
         let deleted: Vec<_> = keys.iter().map(|key| live.wire.send(&Command::new("DEL").arg(key))).collect();

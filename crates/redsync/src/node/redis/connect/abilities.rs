@@ -4,6 +4,7 @@
 //! receiver of a message that it delivers. So these paths need proof. Any other server gets `SET NX PX`, one script for each lock, and
 //! pushes that the waiter confirms.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,7 +12,7 @@ use crate::node::redis::servers::facts::{DeleteIf, Facts};
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 
-/// What one connection may use. The greeting decides it, and leaves two proofs to the first use.
+/// What one connection may use. The greeting decides it, and leaves three proofs to the first use.
 #[derive(Debug, Default)]
 pub(crate) struct Abilities {
     /// True if the server has proved to be a whole Redis or Valkey: it speaks RESP3, says so in HELLO, and shows in INFO its run id, its
@@ -29,6 +30,9 @@ pub(crate) struct Abilities {
     pub(crate) set_get: Provable,
     /// Whether one script reaches all keys; see `sharding`.
     pub(crate) unsharded: Provable,
+    /// Whether a script counts each client that receives its message. Otherwise it may take back a grant that the waiter has heard of. The
+    /// first subscription shows it. In a cluster, the channel is in the lock's slot, so no proof is needed.
+    pub(crate) counts_receivers: Arc<Provable>,
 }
 
 impl Abilities {
@@ -38,7 +42,12 @@ impl Abilities {
         let says_cluster = said("mode") == Some(b"cluster");
         let is_whole = matches!(said("server"), Some(b"redis" | b"valkey"))
             && facts.is_some_and(|facts| facts.is_complete() && facts.is_cluster == says_cluster);
+        let counts_receivers = Arc::new(Provable::open_if(is_whole));
+        if says_cluster {
+            counts_receivers.settle(true);
+        }
         Self {
+            counts_receivers,
             is_whole,
             is_cluster: facts.map_or(says_cluster, |facts| facts.is_cluster),
             has_pushes: hello.is_some(),

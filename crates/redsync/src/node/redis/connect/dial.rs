@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
-use crate::node::redis::connect::abilities::Abilities;
+use crate::node::redis::connect::abilities::{Abilities, Proof, Provable};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
 use crate::node::redis::connect::credentials::Credentials;
@@ -192,7 +192,7 @@ impl Dialler {
 
         let (gone, is_gone) = watch::channel(false);
         let Open { wire, driver } = open;
-        let driver = driver.with_pushes(self.on_push(abilities.is_whole, gone.clone()));
+        let driver = driver.with_pushes(self.on_push(Arc::clone(&abilities.counts_receivers), gone.clone()));
         let logging_in =
             log_in_again(login.clone(), self.address.label.clone(), Arc::clone(&wire), credentials);
         let driver = tokio::spawn(async move {
@@ -223,14 +223,18 @@ impl Dialler {
         Ok(Dialled { connection: Arc::new(connection), is_gone, facts })
     }
 
-    /// Returns what takes the server's messages. Unless they are `believed`, waiters confirm them. `gone` ends the connection.
-    fn on_push(&self, believed: bool, gone: watch::Sender<bool>) -> OnPush {
+    /// Returns what takes the server's messages. Waiters confirm them, unless it `counts_receivers`. `gone` ends the connection.
+    fn on_push(&self, counts_receivers: Arc<Provable>, gone: watch::Sender<bool>) -> OnPush {
         let pushes = Arc::clone(&self.pushes);
         Box::new(move |push| match push {
             [Value::Text(kind), Value::Text(channel), Value::Text(payload)]
                 if matches!(&**kind, b"message" | b"smessage") =>
             {
-                pushes.message(&String::from_utf8_lossy(channel), payload, believed);
+                pushes.message(
+                    &String::from_utf8_lossy(channel),
+                    payload,
+                    counts_receivers.get() == Proof::Holds,
+                );
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
@@ -241,8 +245,8 @@ impl Dialler {
 
 /// Returns the work that logs an open connection in again whenever the credentials change. `None` if they cannot change.
 ///
-/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. A refused login changes nothing
-/// on the server, so the connection goes on, and the client tries again.
+/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. After a refused login, the
+/// connection goes on with the former credentials, and the client tries again.
 fn log_in_again(
     login: Login,
     node: String,
@@ -259,7 +263,11 @@ fn log_in_again(
                     present.map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
                 if let Some(auth) = present.auth().filter(|_| present != used) {
                     let reply = wire.send(&auth).await.map_err(|error| disconnect_before_use(&error))?;
-                    Reply::read(reply, &present.account())?;
+                    if let Err(fault) = Reply::read(reply, &present.account()) {
+                        // Envoy ends the former login, too.
+                        used.auth().inspect(|auth| drop(wire.send(auth)));
+                        return Err(fault);
+                    }
                     login.note_accepted(&present);
                 }
                 Ok(present)
@@ -267,7 +275,7 @@ fn log_in_again(
             match logged_in.await {
                 Ok(present) => (used, is_failing) = (present, false),
                 Err(fault) if !std::mem::replace(&mut is_failing, true) => {
-                    events::login_not_renewed(&node, &fault)
+                    events::login_not_renewed(&node, &fault);
                 }
                 Err(_) => {}
             }

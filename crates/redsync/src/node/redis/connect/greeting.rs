@@ -63,10 +63,13 @@ impl Greeting<'_> {
     ///
     /// Also if an answer is an error that passes, such as BUSY. The caller would otherwise remember it as a fact about the server.
     pub(crate) async fn greet(&self) -> Result<Greeted, NodeFault> {
-        let (present, former) = self.login.candidates().await?;
-        let greeted = match (self.greet_as(present).await, former) {
-            (Err(Failure::WrongPassword(_)), Some(former)) => self.greet_as(former).await,
-            (greeted, _) => greeted,
+        let first = self.login.first_choice().await?;
+        let greeted = match self.greet_as(&first).await {
+            Err(refusal @ Failure::WrongPassword(_)) => match self.login.second_choice(&first).await {
+                Some(second) => self.greet_as(&second).await,
+                None => Err(refusal),
+            },
+            greeted => greeted,
         };
         match greeted {
             Ok(greeted) => {
@@ -84,18 +87,18 @@ impl Greeting<'_> {
         }
     }
 
-    async fn greet_as(&self, credentials: Credentials) -> Result<Greeted, Failure> {
+    async fn greet_as(&self, credentials: &Credentials) -> Result<Greeted, Failure> {
         let best = if self.login.is_resp2 { Manner::WithoutHello } else { Manner::Full };
-        let closed = match self.greet_in(best, &credentials).await {
+        let closed = match self.greet_in(best, credentials).await {
             Err(closed @ Failure::Closed(_)) => closed,
             greeted => return greeted,
         };
         let without_hello = (best == Manner::Full).then_some(Manner::WithoutHello);
         for manner in without_hello.into_iter().chain(self.fallback.map(|_| Manner::KeysOnly)) {
-            match self.greet_in(manner, &credentials).await {
+            match self.greet_in(manner, credentials).await {
                 // A load balancer also closes connections while its server is down. The server may be back by now.
                 Ok(greeted) => {
-                    return match self.greet_in(best, &credentials).await {
+                    return match self.greet_in(best, credentials).await {
                         Err(Failure::Closed(_)) => Ok(greeted),
                         again => again,
                     };

@@ -6,7 +6,7 @@
 //! This module never sends a request twice.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::dial::{
     CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, HARMFUL_SUBSCRIPTIONS,
 };
-use crate::node::redis::faults::{disconnect_fault, is_for_subscriptions_only};
+use crate::node::redis::faults::{disconnect_fault, is_for_subscriptions_only, is_lasting_refusal};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::replies;
 use crate::node::redis::servers::facts::{Facts, Seen};
@@ -70,11 +70,17 @@ pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOR
 /// The code of a request that the server has refused because the connection has a subscription.
 pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 
+/// The code of a request that the server has refused because the login has ended, as that of an expired token does.
+pub(crate) const LOGGED_OUT: &str = "NOAUTH";
+
 /// A connection is given up when its server refuses to write, because the name may lead to a new primary by
 /// now. If the next server refuses too, its connection lives at least this long. The minimum doubles with
 /// each refusal.
 const DEMOTED_LEAST: Duration = Duration::from_millis(250);
 const DEMOTED_MOST: Duration = Duration::from_secs(1);
+
+/// If a connection without pushes has lasted this long, the next one tries a subscription again.
+const SUBSCRIBES_ANEW: Duration = Duration::from_secs(60);
 
 /// After this long, a refusal counts as the first one again.
 const DEMOTED_ANEW: Duration = Duration::from_secs(30);
@@ -102,6 +108,8 @@ pub(crate) struct Shared {
     replaced: Mutex<Option<Instant>>,
     /// How many connections in a row were given up because their server refused to write.
     demotions: AtomicU32,
+    /// True if the latest connection led to a whole Redis or Valkey.
+    was_whole: AtomicBool,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
     is_reported: bool,
@@ -151,8 +159,16 @@ impl Link {
             Box::new(Replicas { needed, link: Self::new(address, Arc::default()), rounds: Rounds::default() })
         });
         let dialler = Arc::new(dialler);
-        let shared =
-            Shared { dialler, state, seen, replaced, demotions, connected_in: Mutex::default(), is_reported };
+        let shared = Shared {
+            dialler,
+            state,
+            seen,
+            replaced,
+            demotions,
+            was_whole: AtomicBool::new(false),
+            connected_in: Mutex::default(),
+            is_reported,
+        };
         Self { shared: Arc::new(shared), replicas }
     }
 
@@ -255,6 +271,7 @@ impl Shared {
             *state = match &connected {
                 Ok(Dialled { connection, facts, .. }) => {
                     self.seen.note(facts.clone());
+                    self.was_whole.store(connection.abilities.is_whole, Ordering::Relaxed);
                     State::Up(Arc::clone(connection))
                 }
                 Err(fault) => down(fault.clone(), failures),
@@ -305,6 +322,13 @@ impl Shared {
                             marker.note_replica();
                         }
                         self.refused_to_write(live);
+                    }
+                    Value::Error(error) if error.code() == "NOAUTH" => {
+                        self.replace(live, None);
+                        return Err(NodeFault::refused(
+                            LOGGED_OUT,
+                            "the server has ended the connection's login",
+                        ));
                     }
                     Value::Error(error) if is_for_subscriptions_only(error) => {
                         self.dialler.harmful_subscriptions.store(HARMFUL_SUBSCRIPTIONS, Ordering::Relaxed);
@@ -371,6 +395,9 @@ impl Shared {
                 }
             };
             self.seen.note_end();
+            if gone.since.elapsed() >= SUBSCRIBES_ANEW && !gone.abilities.has_pushes {
+                self.dialler.harmful_subscriptions.store(0, Ordering::Relaxed);
+            }
         }
         self.dialler.pushes.interrupted();
     }
@@ -423,11 +450,11 @@ impl Link {
                 .filter(|uptime| *uptime != Uptime::Unknown);
         }
         // The facts are known even if the connection has just broken.
-        let known = self.known_facts().filter(|facts| facts.is_complete())?;
+        let known = self.known_facts()?;
         if known.is_replica() {
             self.ask_again();
         }
-        (self.abilities(|abilities| abilities.is_whole) != Some(false)).then(|| known.uptime(Instant::now()))
+        self.shared.was_whole.load(Ordering::Relaxed).then(|| known.uptime(Instant::now()))
     }
 
     /// As [`known_uptime`](Self::known_uptime), after connecting or asking.
@@ -439,18 +466,17 @@ impl Link {
         if self.may_fail_over() {
             return Err(NodeFault::disconnected("it has not shown since when it is the primary"));
         }
-        if self.known_facts().is_none_or(|facts| facts.uptime(Instant::now()) == Uptime::Unknown) {
-            return Ok(Uptime::Unknown);
-        }
         // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the client asks each time.
         let asked = live.wire.send_all(Facts::questions().each_ref());
         let mut answers = [const { String::new() }; 3];
         for (answer, reply) in answers.iter_mut().zip(asked) {
             let value = self.shared.heard(&live, clock::coarse_now(), reply.await)?;
-            *answer = replies::text(Reply::read(value, self.account()))?;
+            match Reply::read(value, self.account()) {
+                Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
+                reply => *answer = replies::text(reply)?,
+            }
         }
-        let facts = Facts::read(&answers, Instant::now());
-        let facts = facts.ok_or_else(|| NodeFault::refused("INFO", "it does not answer INFO now"))?;
+        let Some(facts) = Facts::read(&answers, Instant::now()) else { return Ok(Uptime::Unknown) };
         Ok(self.shared.seen.note_again(facts).uptime(Instant::now()))
     }
 

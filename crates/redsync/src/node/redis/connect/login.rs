@@ -35,17 +35,24 @@ impl Login {
         self.password_file.is_some() || self.function.is_some()
     }
 
-    /// Returns the credentials to try on a new connection: the present ones, and then those that were accepted last.
+    /// Returns the credentials for a new connection: the present ones, or else those that were accepted last.
     ///
-    /// A file may be half written, or ahead of the server, and a function may fail or hang. That must not cost a holder its lock.
-    pub(crate) async fn candidates(&self) -> Result<(Credentials, Option<Credentials>), NodeFault> {
+    /// A file may be half written, and a function may fail or hang. That must not cost a holder its lock.
+    pub(crate) async fn first_choice(&self) -> Result<Credentials, NodeFault> {
         let Some(accepted) = self.accepted.lock().clone() else {
-            return Ok((Lookups::wait_for(self.present()).await?, None));
+            return Lookups::wait_for(self.present()).await;
         };
-        Ok(match timeout(FETCH_TIMEOUT, self.present()).await {
-            Ok(Ok(present)) if present != accepted => (present, Some(accepted)),
-            _ => (accepted, None),
-        })
+        Ok(timeout(FETCH_TIMEOUT, self.present()).await.ok().and_then(Result::ok).unwrap_or(accepted))
+    }
+
+    /// Returns other credentials than the `refused` ones, if there are any. The present ones may be ahead of the server. Or the accepted
+    /// ones have expired, and fetching new ones takes time.
+    pub(crate) async fn second_choice(&self, refused: &Credentials) -> Option<Credentials> {
+        let accepted = self.accepted.lock().clone()?;
+        match accepted == *refused {
+            false => Some(accepted),
+            true => Lookups::wait_for(self.present()).await.ok().filter(|present| present != refused),
+        }
     }
 
     /// Calls the function, or reads the file.

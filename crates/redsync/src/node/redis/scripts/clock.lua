@@ -16,7 +16,8 @@ local function now_micros(key)
     redis.call('TIME')
   end
   local now = 9000000000000 - redis.call('PTTL', key)
-  if not value then
+  -- -2: the key has expired meanwhile.
+  if not value or left == -2 then
     redis.call('DEL', key)
   elseif left < 0 then
     redis.call('SET', key, value)

@@ -37,6 +37,7 @@ scripts! {
     INSPECT, None: "clock" "fence" "readers" "place" "inspect";
     LIST, None: "fence" "list";
     SPREAD, None: "spread";
+    ECHO, None: "echo";
     PROBE, None: "probe";
 }
 

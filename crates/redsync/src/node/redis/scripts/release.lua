@@ -19,8 +19,14 @@ if holder ~= token then
     return other or reply
   end
 end
--- The user may lack this permission. A script that fails later keeps the changes that it has made.
-local now = now_micros(FENCE)
+-- Without TIME, a full server cannot show its clock. The waiters then find the free lock when they ask again.
+local has_clock, now = pcall(now_micros, FENCE)
+if not has_clock then
+  if holder ~= token then
+    error(now)
+  end
+  return redis.call('DEL', LEASE)
+end
 if holder == token then
   leave(token)
 end

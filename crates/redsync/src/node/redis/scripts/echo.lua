@@ -1,0 +1,7 @@
+-- Sends an empty message to the client's own channel.
+--
+-- KEYS     two keys of different slots, so that a member of a cluster refuses the script
+-- ARGV[1]  the channel
+-- Reply    the number of receivers
+-- Called by Link::subscribe, which believes pushes only if this counts the client.
+return redis.call('PUBLISH', ARGV[1], '')
