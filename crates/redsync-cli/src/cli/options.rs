@@ -227,8 +227,8 @@ pub(crate) struct AcquireArgs {
     pub(crate) timeout_factor: Option<f64>,
     /// Wait at most this long; 0s means --try [default: no limit]
     ///
-    /// Nodes serve waiters in the order of arrival. Without a quorum of nodes, redsync retries for one expiry, and then
-    /// exits with 69. With --expiry 1h, that takes an hour, unless --wait is shorter.
+    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries until this limit, and then
+    /// exits with 69. Without --wait, it retries for one expiry.
     #[arg(short, long, value_name = "DUR", value_parser = duration::parse_or_zero, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Do not wait: exit at once if the lock is taken
