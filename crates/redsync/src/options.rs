@@ -311,7 +311,7 @@ macro_rules! option_methods {
                 self
             }
 
-            /// The share of the expiry that a node may take to answer, connecting included: more than 0, less than 1. Default:
+            /// The share of the expiry that a node may take to answer, once it is connected: more than 0, less than 1. Default:
             /// 0.05. The time is clamped to 50 ms to 2 s, and is never longer than the expiry.
             ///
             /// On a busy machine, a lock with an expiry of a second or less may need a larger share.

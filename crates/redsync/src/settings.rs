@@ -104,6 +104,7 @@ impl Settings {
     /// The configuration for `token`, which has the lock already or asks for it with `fence`.
     pub(crate) fn config_for(self: &Arc<Self>, token: Token, fence: Option<Fence>) -> AttemptConfig {
         let mut claim = Claim::new(self.name.clone(), token, self.timing.lease);
+        claim.trusts_pause = self.max_expiry.is_some();
         let retention = self.options.fence_retention.unwrap_or(Proposal::DEFAULT_RETENTION);
         claim.fence = fence.map(|fence| Proposal::new(fence, retention.max(claim.expiry.as_duration())));
         AttemptConfig { settings: Arc::clone(self), claim, timing: self.timing }

@@ -96,9 +96,26 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     assert!(has(new, &plain) && new.get("read").is_some() && new.get("brief").is_none());
     assert!(!waiting.is_finished(), "two clients hold the lock");
     assert_eq!(new.get("foreign").as_deref(), Some("a token of another library"));
-    timeout(DEADLINE, foreign.lost()).await.unwrap();
+    assert!(!foreign.is_valid());
     plain.unlock().await.unwrap();
     drop(timeout(3 * DEADLINE, waiting).await.unwrap().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_that_has_seen_another_library_s_lease_does_not_put_its_own_back() {
+    let sentinels = chart();
+    let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;
+    let guard = redsync.mutex("name").lock().await.unwrap();
+    let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
+    let end = guard.valid_until() + EXPIRY / 4;
+    wait_until("the pause protects the holder", DEADLINE, || guard.valid_until() > end);
+    let_write(new);
+    new.set("name", "a token of another library", None);
+
+    assert!(guard.extend().await.is_err());
+    new.command(&["DEL", "name"]);
+
+    assert!(guard.extend().await.is_err() && !guard.is_valid());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -161,7 +161,7 @@ impl Default for TimeoutFactor {
     }
 }
 
-/// How long one node may take to answer, connecting included: expiry × timeout factor, but at least 50 ms, at most
+/// How long one node may take to answer, once it is connected: expiry × timeout factor, but at least 50 ms, at most
 /// 2 s, and never longer than the expiry.
 ///
 /// A share alone would be too tight for short leases and absurd for long ones, hence the clamp.

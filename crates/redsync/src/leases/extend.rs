@@ -225,8 +225,9 @@ impl LeaseSet {
     /// all rivals, only the new primary is left. An adopted lease has no end yet, so it never counts.
     fn outlasts_rivals(&self, index: usize, error: &NodeError) -> bool {
         let NodeError::Failed { source, .. } = error else { return false };
-        let has_ceiling = self.config.settings.restart_guard && self.core.defaults.max_expiry.is_some();
-        let Some(rivals) = source.rivals_for().filter(|_| has_ceiling) else { return false };
+        let Some(rivals) = source.rivals_for().filter(|_| self.config.claim.trusts_pause) else {
+            return false;
+        };
         let now = self.core.clock.now();
         self.state.lock().end_on(index).is_some_and(|end| end > now + rivals)
     }

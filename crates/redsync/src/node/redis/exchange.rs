@@ -251,7 +251,9 @@ impl Link {
         let sent = SystemClock.now();
         let (value, shown) = tokio::join!(biased; request(), begin(marker.question()));
         let value = value?;
-        if !marker.is_known_by(&shown) {
+        // The script also shows which server has become a replica.
+        if !marker.is_known_by(&shown) || matches!(&value, Value::Error(error) if error.code() == "READONLY")
+        {
             let asked = SystemClock.now();
             let reply = begin(marker.stamping()).await.unwrap_or(Value::Nil);
             marker.stamped(&reply, asked);

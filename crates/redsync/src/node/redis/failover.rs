@@ -41,7 +41,7 @@ impl RedisNode {
             self.takeovers.lock().progress(&claim.name, &claim.token) == Some(Progress::Carried);
         let mut extended = self.extend_lease(claim, if is_carried { IfFree::Retake } else { if_free }).await;
         let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
-        if is_denied && Box::pin(self.was_left_behind(claim, sent)).await {
+        if is_denied && claim.trusts_pause && Box::pin(self.was_left_behind(claim, sent)).await {
             is_carried = true;
             extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
         }
@@ -61,7 +61,12 @@ impl RedisNode {
                     Some(left) => Err(Box::pin(self.contested(&live, claim, sent, left)).await),
                 }
             }
-            // The other lease may end in time.
+            // Other libraries ignore the pause, so their client holds the lock.
+            Ok(Extended::HeldByAnother(other)) if other.owner().is_none() => {
+                self.takeovers.lock().note_end(&claim.name, &claim.token);
+                Ok(Extended::HeldByAnother(other))
+            }
+            // The other lease does not count, and may end in time.
             Ok(Extended::HeldByAnother(_)) if is_carried => Err(NodeFault::refused(
                 FAILOVER,
                 "it is a new primary, and has granted the lease to another client",
@@ -78,7 +83,7 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        let is_carried = self.takeovers.lock().forget(name, token) == Some(Progress::Carried);
+        let is_carried = self.takeovers.lock().note_end(name, token) == Some(Progress::Carried);
         match self.release_lease(name, token, succession).await {
             Ok(Released::NotHeld) if is_carried => Ok(Released::Released),
             // What is left of the lease expires before the pause ends.
@@ -133,7 +138,7 @@ impl RedisNode {
     async fn failed(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, no lease counts that replicas lack.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
-        let rivals = if is_refusal { self.carry(claim, sent).await } else { None };
+        let rivals = if is_refusal && claim.trusts_pause { self.carry(claim, sent).await } else { None };
         match rivals {
             Some(rivals) => fault.with_rivals_for(rivals),
             None if fault.remedy().is_some() => fault,
@@ -155,6 +160,9 @@ impl RedisNode {
         let (shown, text) = tokio::join!(Shown::by(&live, claim), live.wire.send(&marker.question()));
         let shown = shown.filter(|shown| shown.succeeds(&predecessor))?;
         let is_inherited = matches!(text, Ok(Value::Text(text)) if text == predecessor.marker);
+        if shown.lease == Lease::Another {
+            self.takeovers.lock().note_end(&claim.name, &claim.token);
+        }
         if !is_inherited || shown.lease == Lease::Another {
             return None;
         }
@@ -166,8 +174,9 @@ impl RedisNode {
         let look = self.ask_predecessor(predecessor, claim).await;
         let mut takeovers = self.takeovers.lock();
         // The token must have had the lease, or a guard would outlive a forced release.
-        let is_carried = takeovers.progress(&claim.name, &claim.token) == Some(Progress::Carried);
-        if shown.lease == Lease::Free && !is_carried && !look.had_lease {
+        let progress = takeovers.progress(&claim.name, &claim.token);
+        let had_lease = shown.lease != Lease::Free || progress == Some(Progress::Carried) || look.had_lease;
+        if !had_lease || progress == Some(Progress::Ended) {
             return None;
         }
         takeovers.note(&look.predecessor, claim, sent, Progress::Carried);
@@ -202,7 +211,8 @@ impl RedisNode {
             let link = self.takeovers.lock().link(&predecessor, address);
             let asking = async { Shown::by(&*link.connection().await.ok()?, claim).await };
             // It may hang, and the request may count without it. So it gets half of the usual deadline.
-            let patience = (claim.expiry.as_duration() / 40).max(Duration::from_millis(25));
+            let patience =
+                (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1));
             let shown = timeout(patience, asking).await.ok().flatten();
             match shown.filter(|shown| shown.field("run_id") == Some(predecessor.run_id())) {
                 Some(shown) if shown.field("role") == Some("slave") => predecessor.note_demotion(),

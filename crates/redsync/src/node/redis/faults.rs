@@ -124,7 +124,7 @@ pub(crate) fn is_passing(code: &str, detail: &str) -> bool {
 
 /// True if the server lacks a command, or the user may not run it.
 pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
-    fault.code().is_some() && (is_denied(fault) || says_unsupported(&fault.to_string()))
+    is_about_the_command(fault) && (is_denied(fault) || says_unsupported(&fault.to_string()))
 }
 
 /// True if the server has refused one command, and may serve others.

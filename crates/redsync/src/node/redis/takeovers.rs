@@ -34,6 +34,8 @@ pub(crate) enum Progress {
     /// The token had the lease, but the new primary has not extended it yet. The node may put it back.
     Carried,
     Arrived,
+    /// It was released, or another client has had the lock. The node never puts it back.
+    Ended,
 }
 
 impl Takeovers {
@@ -57,24 +59,30 @@ impl Takeovers {
         progress: Progress,
     ) {
         let (takeover, end) = (self.after(predecessor), sent + claim.expiry.as_duration());
-        takeover.leases.insert((claim.name.clone(), claim.token.clone()), (progress, end));
+        let noted =
+            takeover.leases.entry((claim.name.clone(), claim.token.clone())).or_insert((progress, end));
+        *noted = (if noted.0 == Progress::Ended { Progress::Ended } else { progress }, end);
         takeover.end = takeover.end.max(end);
     }
 
     /// Records that the present primary has extended the lease.
     pub(crate) fn note_arrival(&mut self, claim: &Claim) {
         for takeover in &mut self.all {
-            if let Some((progress, _)) = takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone())) {
+            if let Some((progress @ Progress::Carried, _)) =
+                takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone()))
+            {
                 *progress = Progress::Arrived;
             }
         }
     }
 
-    /// Forgets a lease, and returns how far it had come.
-    pub(crate) fn forget(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
+    /// Records that a lease has ended, and returns how far it had come.
+    pub(crate) fn note_end(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
         let progress = self.progress(name, token);
         for takeover in &mut self.all {
-            takeover.leases.remove(&(name.clone(), token.clone()));
+            if let Some((progress, _)) = takeover.leases.get_mut(&(name.clone(), token.clone())) {
+                *progress = Progress::Ended;
+            }
         }
         progress
     }

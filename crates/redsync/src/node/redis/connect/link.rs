@@ -319,7 +319,7 @@ impl Shared {
                 match &value {
                     Value::Error(error) if says_demoted(error) => {
                         if let Some(marker) = live.marker.as_ref().filter(|_| error.code() == "READONLY") {
-                            marker.note_replica();
+                            marker.note_replica(error);
                         }
                         self.refused_to_write(live);
                     }

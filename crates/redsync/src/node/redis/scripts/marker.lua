@@ -26,7 +26,7 @@ for _, name in ipairs({'run_id', 'role', 'master_replid'}) do
 end
 -- SAFETY RULE (protocol §10): a replica's marker says nothing about the leases that its primary grants.
 if field('role') ~= 'master' then
-  return redis.error_reply('READONLY this server is a replica')
+  return redis.error_reply('READONLY this server is a replica, with the run id ' .. field('run_id'))
 end
 -- SAFETY RULE (protocol §10): the server counts its replicas only once a second. If it was frozen meanwhile, it would go on writing
 -- although another primary has taken its place.

@@ -14,7 +14,7 @@ use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, refused};
 use crate::node::redis::keys::{MARKER, marker_in_slot};
 use crate::node::redis::servers::facts::earliest;
-use crate::node::redis::servers::predecessor::{Predecessor, Predecessors, field_of};
+use crate::node::redis::servers::predecessor::{Predecessor, Predecessors};
 use crate::node::redis::servers::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::node::redis::servers::slots::{SlotMap, has_moved};
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
@@ -84,11 +84,16 @@ impl Marker {
         let sentinels = sentinels.map(Arc::new);
         let mut marker =
             Self { sentinels, ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors) };
+        let mut unplaced = None;
         loop {
             if is_cluster {
                 let (id, map) =
                     (ask(Command::new("CLUSTER").arg("MYID")), ask(Command::new("CLUSTER").arg("SLOTS")));
-                marker.key = marker_in_slot(marker.home_slot(&id.await?, &map.await?, account)?);
+                // A member that does not say which slots it keeps may keep all of them.
+                let slot = marker
+                    .home_slot(&id.await?, &map.await?, account)
+                    .map_err(|fault| unplaced = Some(fault));
+                marker.key = marker_in_slot(slot.unwrap_or_default());
                 // While the slot moves, a cluster refuses a script if one of its keys does not exist.
                 marker.has_counters = false;
             }
@@ -102,6 +107,9 @@ impl Marker {
             }
             let asked = SystemClock.now();
             let reply = ask(marker.stamping()).await?;
+            if let Some(fault) = unplaced.take().filter(|_| has_moved(&reply)) {
+                return Err(fault);
+            }
             match &reply {
                 Value::Error(error) if error.code() == UNGUARDED => return Err(unguarded_by(error, account)),
                 // Neither HELLO nor INFO has shown that it is a member.
@@ -281,10 +289,13 @@ impl Marker {
         }
     }
 
-    /// Records that the server has refused a write as a replica.
-    pub(crate) fn note_replica(&self) {
-        if let Some(stamp) = &*self.known.lock() {
-            self.predecessors.note_replica(field_of(&stamp.text, 0));
+    /// Records that a server is a replica, if `refusal` is the script's.
+    ///
+    /// SAFETY RULE (protocol §10): only the script says which server refuses. A proxy may lead this connection to a replica while the
+    /// primary still grants.
+    pub(crate) fn note_replica(&self, refusal: &ErrorReply) {
+        if let Some((_, rest)) = refusal.details().split_once("with the run id ") {
+            self.predecessors.note_replica(rest.split(' ').next().unwrap_or_default());
         }
     }
 
@@ -359,6 +370,34 @@ const UNGUARDED: &str = "UNGUARDED";
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_script_s_refusal_shows_which_server_is_a_replica() {
+        let (predecessors, endpoint) = (Arc::<Predecessors>::default(), Endpoint::Unix("/nowhere".into()));
+        let marker = Marker::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors);
+        marker.stamped(&reply("aa:bb:0 1", Duration::from_secs(60)), SystemClock.now());
+        marker.note_sight(SystemClock.now());
+        let is_demoted_after = |refusal: &str| {
+            marker.note_replica(&ErrorReply::new(refusal));
+            marker.predecessor().unwrap().grants_for(None).is_some()
+        };
+        assert!(!is_demoted_after("READONLY You can't write against a read only replica."));
+        assert!(!is_demoted_after("READONLY this server is a replica, with the run id cc"));
+        assert!(is_demoted_after("READONLY this server is a replica, with the run id aa"));
+    }
+
+    #[test]
+    fn a_later_sight_of_a_primary_undoes_its_replacement() {
+        let (predecessors, endpoint) = (Predecessors::default(), Endpoint::Unix("/nowhere".into()));
+        let sight = |seen| predecessors.note_sight(MARKER, b"aa:bb:0 1", &endpoint, SECOND, seen);
+        sight(SystemClock.now());
+        let primary = predecessors.of(MARKER).unwrap();
+        primary.note_successor();
+        primary.note_desertion();
+        assert!(primary.grants_for(Some(SECOND)).is_some());
+        sight(SystemClock.now() + SECOND);
+        assert_eq!(primary.grants_for(Some(SECOND)), None);
+    }
 
     fn marker(cut_off: Duration) -> Marker {
         Marker::new(MARKER.into(), cut_off, Endpoint::Tcp { host: String::new(), port: 0 }, Arc::default())

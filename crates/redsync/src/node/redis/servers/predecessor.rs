@@ -33,6 +33,10 @@ impl Predecessors {
                 fate.seen = fate.seen.max(seen);
                 // An address may lead to a replica for a moment, and then to this primary again.
                 fate.demoted = fate.demoted.filter(|demoted| *demoted > seen);
+                if fate.replaced.is_some_and(|replaced| replaced < seen) {
+                    // The failover was undone.
+                    (fate.replaced, fate.is_deserted, fate.longest_gap) = (None, false, Duration::ZERO);
+                }
             }
             _ => {
                 let fate = Mutex::new(Fate {
@@ -148,7 +152,7 @@ impl Predecessor {
 }
 
 /// Reads a marker's text, `RUN_ID:REPLICATION_ID:PROMOTIONS STAMP`.
-pub(crate) fn field_of(marker: &[u8], index: usize) -> &str {
+fn field_of(marker: &[u8], index: usize) -> &str {
     let field = marker.split(|byte| *byte == b':').nth(index).unwrap_or_default();
     std::str::from_utf8(field).unwrap_or_default()
 }
