@@ -181,16 +181,43 @@ fn ls_says_what_leases_mean_that_are_no_locks() {
     let text = machine.redsync(["ls"]);
 
     let lines: Vec<&str> = text.stdout.lines().collect();
-    assert_eq!(lines.len(), 3, "{text}");
+    assert_eq!(lines.len(), 2, "{text}");
     assert!(lines[0].starts_with("backup  ") && lines[0].ends_with("  no waiters"), "{text}");
     assert!(
         lines[1].starts_with("backup:asked:") && lines[1].ends_with("  asks to release the lock"),
         "{text}"
     );
-    assert!(
-        lines[2].starts_with("report:done:3600:") && lines[2].ends_with("  marks a run of a job"),
-        "{text}"
-    );
+}
+
+#[test]
+fn ls_shows_the_marks_of_jobs_only_on_request() {
+    let machine = Machine::new();
+    machine.redsync(["once", "--every", "1h", "--owner", "web-1", "report", "--", "true"]);
+
+    let plain = machine.redsync(["ls"]);
+
+    assert!(plain.stdout.is_empty() && plain.stderr.contains("no lock is held"), "{plain}");
+    for request in ["report:done:*", "--all", "-v"] {
+        let marks = machine.redsync(["ls", request]);
+        assert!(
+            marks.stdout.starts_with("report:done:3600:") && marks.stdout.contains("  ran on web-1 "),
+            "{marks}"
+        );
+    }
+    assert!(machine.redsync(["ls", "--json"]).stdout.contains("report:done:3600:"));
+}
+
+#[test]
+fn one_long_name_does_not_widen_the_other_lines_of_ls() {
+    let machine = Machine::new();
+    for name in ["a", "bb", &"n".repeat(1_000)] {
+        machine.lock(&format!("--expiry 1h {name}"));
+    }
+
+    let text = machine.redsync(["ls"]);
+
+    assert!(text.stdout.starts_with("a   "), "{text}");
+    assert_eq!(text.stdout.lines().filter(|line| line.len() < 200).count(), 2, "{text}");
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use std::env;
 
-use crate::support::{Machine, Running};
+use crate::support::{Machine, Running, SOON};
 use redsync::clock::{Clock, SystemClock};
-use redsync_testkit::{RedisServer, faketime_library, servers};
+use redsync_testkit::{RedisServer, faketime_library, servers, wait_until};
 
 #[test]
 fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
@@ -113,8 +113,70 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     let skipped = once("--unknown skip --skipped 9");
     assert_eq!((skipped.code, skipped.stdout.as_str()), (Some(9), ""), "{skipped}");
     assert!(skipped.stderr.contains("the nodes may have forgotten that it has run"), "{skipped}");
-    assert_eq!(once("--unknown run").stdout, "ran\n");
-    assert_eq!(once("--unknown run").stdout, "");
+    let guessed = once("-q --unknown run");
+    assert!(guessed.stdout == "ran\n" && guessed.stderr.contains("may have run already"), "{guessed}");
+    let known = once("-q --unknown run");
+    assert_eq!((known.stdout.as_str(), known.stderr.as_str()), ("", ""));
+}
+
+#[test]
+fn a_refusal_that_is_certain_comes_at_once() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    for options in ["", "--wait 5m", "--at-most-once --wait 999d"] {
+        // The lock would come only after its expiry.
+        let words = format!("once {options} --every 999d --expiry 5m backup true");
+        let refused = machine.redsync(words.split_whitespace());
+        assert!(refused.code == Some(69) && refused.took < SOON, "{refused}");
+        assert!(refused.stderr.contains("3 of 3 nodes are new"), "{refused}");
+    }
+}
+
+#[test]
+fn wait_outlasts_the_doubt_of_new_servers() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let words = "once --wait 1m --every 6s --expiry 500ms --timeout-factor 0.9 backup echo ran";
+    let outcome = machine.redsync(words.split_whitespace());
+    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "ran\n"), "{outcome}");
+}
+
+#[test]
+fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let lease = machine.lock("--expiry 1h sync");
+    let patient = machine.start(["once", "--every", "1s", "--wait", "1h", "sync", "echo", "ran"]);
+    wait_until("the first caller waits", SOON, || server.waiting("sync") == 1);
+
+    let left = machine.redsync(["once", "--every", "1s", "sync", "echo", "ran"]);
+
+    assert_eq!((left.code, left.stdout.as_str()), (Some(75), ""), "{left}");
+    assert!(left.stderr.contains("taken for a whole period of 1 s"), "{left}");
+    assert_eq!(machine.redsync(["unlock", lease.trim()]).code, Some(0));
+    assert_eq!(patient.outcome().stdout, "ran\n");
+}
+
+#[test]
+fn a_name_without_room_for_a_mark_is_refused_before_the_wait() {
+    let (machine, name) = (Machine::new(), "n".repeat(1_010));
+    machine.lock(&format!("--expiry 1h {name}"));
+    let outcome = machine.redsync(["once", "--every", "1h", &name, "true"]);
+    assert!(outcome.code == Some(64) && outcome.stderr.contains("it has 1010 bytes"), "{outcome}");
+}
+
+#[test]
+fn status_says_when_a_job_last_ran() {
+    let server = RedisServer::start();
+    for machine in [Machine::new(), Machine::with_nodes([&server])] {
+        machine.redsync(["once", "--every", "24h", "--owner", "web-1:311", "report[1]", "true"]);
+
+        let status = machine.redsync(["status", "report[1]"]);
+
+        assert!(status.stdout.contains(" is free\n  the job last ran on web-1:311 "), "{status}");
+        assert!(status.stdout.contains("; it is due again in 23 h 5"), "{status}");
+        assert!(!machine.redsync(["status", "report*"]).stdout.contains("last ran"));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! - (a) One mark is enough to skip the job. To run it takes a majority of nodes on which it is due.
 //! - (b) A node that lost its data says only what it can remember. If the job must not run twice, an older mark proves nothing.
 //!   Otherwise the job may be due on such a node, but only after all nodes have answered.
-//! - (c) A mark counts from the start of its run, and the job must have been due when the caller came.
+//! - (c) A mark counts from when the caller of its run came, and the job must have been due then.
 //! - (d) A client starts the job only while it holds the lock.
 //! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run twice, before it starts. It leaves the mark of
 //!   a later run.
@@ -89,6 +89,7 @@ pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Once> {
 const NODES: usize = 3;
 const MAJORITY: usize = 2;
 const PERIOD: u8 = 3;
+const TICK: Duration = Duration::from_secs(100);
 
 /// After how many ticks the job is due again.
 const DUE: u8 = 2;
@@ -172,7 +173,7 @@ impl Once {
 
     /// What `node` says to a client that `came` then.
     fn answer(self, state: &State, node: usize, came: u8) -> JobVote {
-        let ticks = |since: u8| Duration::from_secs((state.tick - since).into());
+        let ticks = |since: u8| TICK * u32::from(state.tick - since);
         let Node { mark, wiped } = state.nodes[node];
         // (b)
         let uptime = match wiped.filter(|_| self.keeps(Rule::ForgetfulNodesDenyNothing)) {
@@ -183,7 +184,8 @@ impl Once {
         let waited = if self.keeps(Rule::JobsAreDueWhenCallersCome) { ticks(came) } else { Duration::ZERO };
         // The present period has just begun, so each node that lost its data presumes that the job is due.
         let known = KnownRun { ago: mark.map(ticks), is_called: false, uptime, present: Duration::ZERO };
-        let period = Period::new(Duration::from_secs(PERIOD.into())).expect("whole seconds");
+        // A little less than its ticks, because a job is due only after more than two thirds.
+        let period = Period::new(TICK * u32::from(PERIOD) * 29 / 30).expect("whole seconds");
         period.vote(known, waited, self.at_most_once && self.keeps(Rule::OldMarksProveLittle))
     }
 
@@ -270,9 +272,9 @@ impl Once {
                 let Client::Asks { came, .. } = state.clients[client] else { return };
                 match self.marks_first() {
                     true => {
-                        state.clients[client] = Client::Marks { came, began: now, written: [false; NODES] };
+                        state.clients[client] = Client::Marks { came, began: came, written: [false; NODES] };
                     }
-                    false => state.start(client, came, now),
+                    false => state.start(client, came, came),
                 }
             }
             Step::Succeed(client) => {

@@ -168,7 +168,7 @@ rules! {
     JobsAreDueWhenCallersCome, "due-when-the-lock-comes", in "once",
         "a job runs if it was due when the caller came", "it runs if it is due when the caller gets the lock";
     MarksCountFromTheStart, "age-from-the-record", in "once",
-        "a mark counts from the start of its run", "it counts from when it is written";
+        "a mark counts from when its caller came", "it counts from when it is written";
     LaterMarksStay, "late-records-win", in "once",
         "a client leaves the mark of a later run", "it replaces that mark, too";
     ForgetfulNodesDenyNothing, "forgetful-nodes-deny", in "once-wiped",

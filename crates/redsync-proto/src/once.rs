@@ -1,11 +1,15 @@
 //! A job that runs once in each period: when it is due.
 //!
-//! A *mark* on a majority of nodes says when the last run began. It is a lease that no client releases. The time that it has left tells its
-//! age, so no clock has to be right. A second lease says that the job was called a short time ago.
+//! A *mark* on a majority of nodes says when the last run began. It is a lease that only the next run releases. The time that it has left tells
+//! its age, so no clock has to be right. A second lease says that the job was called a short time ago.
+//!
+//! A run begins when its caller comes, however long that caller then waits for the lock. So a late start does not delay the next run.
 //!
 //! SAFETY RULE (protocol §12): one mark is enough to skip the job. To run it takes a majority of nodes, on which it is due.
 
 use alloc::format;
+use alloc::vec::Vec;
+use core::fmt::Display;
 use core::time::Duration;
 
 use super::{InvalidOption, LockName, Quorum, Uptime};
@@ -46,8 +50,10 @@ impl Period {
     ///
     /// A daily job is called after 23 hours when clocks go forward, and earlier than that after random delays. It is due then, because
     /// nobody has called it for hours. Callers that ask all the time wait for the whole period, less the [slack](Self::slack).
+    ///
+    /// Many schedules have a gap of exactly two thirds. The limit is a slack later, so that no scheduler's milliseconds decide.
     pub fn wait(self, ago: Duration, is_called: bool) -> Duration {
-        let early = if is_called { self.slack() } else { self.third() };
+        let early = if is_called { self.slack() } else { self.third().saturating_sub(self.slack()) };
         (self.length() - early).saturating_sub(ago)
     }
 
@@ -59,8 +65,10 @@ impl Period {
 
     /// How long a skipped call counts. For a daily job, that is longer than the 6 hours between four calls a day. And it is less than the 7
     /// hours from the last skipped call to the planned one on a short day.
+    ///
+    /// It is a [slack](Self::slack) longer than 2/7 of the period, because calls of a weekly job are often exactly two days apart.
     pub fn silence(self) -> Duration {
-        self.length() * 2 / 7
+        self.length() * 2 / 7 + self.slack()
     }
 
     /// A call in the first third after the start of a run does not count: it is of the same group of callers.
@@ -104,6 +112,42 @@ impl Period {
         (left > self.length() * 2).then(|| (self.length() * Self::MARKED).saturating_sub(left))
     }
 
+    /// The numbers of all marks that a node can have when its clock shows `micros`, the highest first.
+    ///
+    /// One is of the next period, because a clock may be set back, and a replica that takes over has another clock.
+    pub fn numbers_of_marks(self, micros: u64) -> impl Iterator<Item = u64> {
+        let present = self.number_at(micros);
+        (present.saturating_sub(Self::MARKED.into())..=present + 1).rev()
+    }
+
+    /// The number of the mark that is written when a clock shows `micros`, for a run that began `ago`.
+    ///
+    /// For 5d0a0db, the number says which period has had its run. After long work, its waiters must still find the mark.
+    pub fn number_of_new_mark(self, micros: u64, ago: Duration) -> u64 {
+        let is_of_former = self.since_its_start(micros) < ago && ago < self.third();
+        self.number_at(micros).saturating_sub(is_of_former.into())
+    }
+
+    /// Reads the mark `number`, which has this time `left` when a clock shows `micros`. Returns how long ago its run began, and
+    /// true if the job is due only after a whole period.
+    ///
+    /// If the time left does not tell, the run counts from the start of the period `number`. 5d0a0db means its marks that way.
+    pub fn read_mark(self, number: u64, left: Duration, micros: u64) -> (Duration, bool) {
+        match self.began(left) {
+            Some(ago) => (ago, false),
+            None => (
+                self.since_start_of(number, micros).saturating_sub(self.slack()),
+                number.saturating_add(1) >= self.number_at(micros),
+            ),
+        }
+    }
+
+    /// How long ago period `number` began, when a clock shows `micros`. Zero if it has not begun.
+    pub fn since_start_of(self, number: u64, micros: u64) -> Duration {
+        (self.time_of(self.number_at(micros)) + self.since_its_start(micros))
+            .saturating_sub(self.time_of(number))
+    }
+
     /// The number of the period in which a clock shows `micros` since 1970. Marks are named after it.
     ///
     /// It begins an eleventh of its length before the time that it belongs to.
@@ -129,7 +173,7 @@ impl Period {
     ///
     /// [`InvalidOption`] if the job's name leaves no room for it.
     pub fn mark_of(self, name: &LockName, number: u64) -> Result<LockName, InvalidOption> {
-        LockName::new(format!("{name}:done:{}:{}", self.seconds, self.time_of(number).as_secs()))
+        self.beside(name, self.time_of(number).as_secs())
     }
 
     /// The name of the lease that says that the job `name` was called, and skipped.
@@ -138,7 +182,30 @@ impl Period {
     ///
     /// As [`mark_of`](Self::mark_of).
     pub fn call_of(self, name: &LockName) -> Result<LockName, InvalidOption> {
-        LockName::new(format!("{name}:done:{}:called", self.seconds))
+        self.beside(name, "called")
+    }
+
+    /// The job and the period that `name` belongs to, if it is that of a [mark](Self::mark_of) or of a [call](Self::call_of). The
+    /// third value is true for a mark.
+    pub fn job_of(name: &LockName) -> Option<(&str, Self, bool)> {
+        let (job, rest) = name.as_str().rsplit_once(":done:")?;
+        let (seconds, end) = rest.split_once(':')?;
+        let period = Self::new(Duration::from_secs(seconds.parse().ok()?)).ok()?;
+        let is_mark = end.parse::<u64>().is_ok_and(|time| time % period.seconds == 0);
+        (is_mark || end == "called").then_some((job, period, is_mark))
+    }
+
+    /// Returns the name of a lease of the job `name`. An error is about `name`, because the user knows no other.
+    fn beside(self, name: &LockName, end: impl Display) -> Result<LockName, InvalidOption> {
+        let suffix = format!(":done:{}:{end}", self.seconds);
+        LockName::new(format!("{name}{suffix}")).map_err(|_| {
+            let (bytes, most) = (name.as_str().len(), LockName::MAX_BYTES - suffix.len());
+            let reason = match bytes > most {
+                true => format!("it has {bytes} bytes; the most for a job with this period is {most}"),
+                false => "a job's name cannot have \":redsync\" at this place, because servers keep other keys there".into(),
+            };
+            InvalidOption::new("name", reason)
+        })
     }
 }
 
@@ -186,7 +253,21 @@ impl JobVote {
         let is_due = |vote: &&Self| matches!(vote, Self::Due | Self::Unknown { wait: Duration::ZERO });
         !votes.contains(&Self::Ran) && votes.iter().filter(is_due).count() >= quorum.majority()
     }
+
+    /// How long until the job is due, or presumed to be, on a majority of nodes. `None` if fewer have voted, or if it has run.
+    pub fn wait_for_majority(votes: &[Self], quorum: Quorum) -> Option<Duration> {
+        let wait = |vote: &Self| match vote {
+            Self::Due => Some(Duration::ZERO),
+            Self::Ran => None,
+            Self::Unknown { wait } => Some(*wait),
+        };
+        let mut waits = votes.iter().map(wait).collect::<Option<Vec<_>>>()?;
+        waits.sort_unstable();
+        waits.get(quorum.majority() - 1).copied()
+    }
 }
 
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;

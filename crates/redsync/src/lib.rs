@@ -128,6 +128,6 @@ pub use self::protocol::{Fence, InvalidOption, LockName, Token};
 pub use self::redsync::{Builder, Redsync};
 pub use self::several::guards::{Guards, LostSignals};
 pub use self::several::lock_all::LockAll;
-pub use self::several::once::{Once, Turn};
+pub use self::several::once::{Guess, JobCall, Once, Turn};
 pub use self::several::semaphore::{Permit, Semaphore};
 pub use self::wait::Wait;

@@ -38,6 +38,7 @@ mod many_dead_waiters;
 mod native_release;
 mod old_servers;
 mod once;
+mod once_on_failovers;
 mod outages;
 mod own_client;
 mod patience;

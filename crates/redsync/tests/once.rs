@@ -7,8 +7,8 @@ use std::time::{Duration, Instant as StdInstant};
 use crate::support::stores::Stores;
 use crate::support::{DEADLINE, assert_contains, connect};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
-use redsync::{Error, ErrorKind, LockOptions, NodeError, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync::{Error, ErrorKind, Guess, LockOptions, NodeError, Redsync};
+use redsync_testkit::{Front, Quirk, RedisServer, servers, wait_until};
 
 /// No test lasts until its end, unless it begins right before it.
 const LONG: Duration = Duration::from_secs(1_000 * 24 * 3_600);
@@ -226,6 +226,7 @@ async fn servers_that_lost_their_data_do_not_say_that_a_job_is_due() {
     assert!(nodes.iter().filter(withheld).count() >= 2, "{error}");
     assert!(job.clone().run_if_unknown(false).begin().await.unwrap().is_none());
     let turn = job.clone().run_if_unknown(true).begin().await.unwrap().expect("nobody knows of a run");
+    assert_eq!(turn.guess(), Some(Guess::RunIfUnknown));
     turn.finish().await.unwrap();
     assert!(job.run_if_unknown(true).begin().await.unwrap().is_none(), "now they know");
 }
@@ -254,7 +255,9 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
 
     let error = job.clone().at_most_once().begin().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum, "it may have run a moment before: {error}");
-    job.begin().await.unwrap().expect("no server has a mark").finish().await.unwrap();
+    let turn = job.begin().await.unwrap().expect("no server has a mark");
+    assert_eq!(turn.guess(), Some(Guess::NewPeriod));
+    turn.finish().await.unwrap();
 
     let marks = |server: &RedisServer| {
         server.keys().into_iter().filter(|key| key.contains(":done:")).collect::<Vec<String>>()
@@ -367,7 +370,7 @@ async fn wrong_periods_names_and_guards_are_refused() {
     let error = redsync.once("report", Duration::from_millis(1500)).begin().await.unwrap_err();
     assert_contains(&error.to_string(), &["invalid period: 1.5s is not in whole seconds"]);
     let error = redsync.once("n".repeat(1010), LONG).is_done().await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Invalid);
+    assert_contains(&error.to_string(), &["invalid name: it has 1010 bytes; the most for a job"]);
 
     let other = redsync.mutex("other").lock().await.unwrap();
     let error = redsync.once("report", LONG).begin_under(other, None).await.unwrap_err();
@@ -403,4 +406,89 @@ async fn callers_that_ask_during_long_work_do_not_run_the_job_early() {
     assert!(job.is_done().await.unwrap());
     clock.advance(7 * hour);
     assert!(!job.is_done().await.unwrap());
+}
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// A daily job whose time passes only by the clock that comes with it.
+fn daily_job() -> (redsync::clock::DrivenClock, redsync::Mutex, redsync::Once) {
+    let clock = redsync::clock::DrivenClock::new();
+    let redsync = Redsync::builder().urls(["memory:"]).clock(clock.clone()).build().unwrap();
+    let options = LockOptions::new().expiry(96 * HOUR).renew(false);
+    (clock, redsync.mutex("report").with(options.clone()), redsync.once("report", 24 * HOUR).with(options))
+}
+
+#[tokio::test]
+async fn a_takeover_does_not_cost_the_next_period_its_run() {
+    let (clock, lock, job) = daily_job();
+    let failing = job.begin().await.unwrap().unwrap();
+    let call = job.call().await.unwrap().unwrap();
+    clock.advance(20 * HOUR);
+    failing.into_guard().unlock().await.unwrap();
+
+    call.begin_under(lock.lock().await.unwrap()).await.unwrap().unwrap().finish().await.unwrap();
+
+    clock.advance(4 * HOUR);
+    assert!(job.begin().await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn an_overrun_is_not_repeated_and_costs_no_run_that_is_called_early() {
+    let (clock, lock, job) = daily_job();
+    let long = job.begin().await.unwrap().unwrap();
+    let same_day = job.call().await.unwrap().unwrap();
+    clock.advance(23 * HOUR);
+    let next_day = job.call().await.unwrap().unwrap();
+    clock.advance(2 * HOUR);
+
+    long.finish().await.unwrap();
+
+    // Its token is new, but it came with the first caller.
+    assert!(same_day.begin_under(lock.lock().await.unwrap()).await.unwrap().is_none());
+    assert!(next_day.begin_under(lock.lock().await.unwrap()).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_that_draws_new_tokens_does_not_repeat_long_work() {
+    const PERIOD: Duration = Duration::from_secs(2);
+    let servers = servers(1);
+    let redsync = connect(&servers).await;
+    let job = redsync.once("report", PERIOD);
+    let turn = job.begin().await.unwrap().unwrap();
+    let came_in = job.scheduled().await.unwrap();
+    // Each try has a token of its own.
+    let polling = redsync.mutex("report").wait(redsync::Wait::forever().retry_delay(PERIOD / 20));
+
+    let (guard, ()) = tokio::join!(polling.lock(), async {
+        // The work outlasts its period.
+        tokio::time::sleep(PERIOD * 5 / 4).await;
+        turn.finish().await.unwrap();
+    });
+
+    assert!(job.begin_under(guard.unwrap(), came_in).await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mark_of_any_age_shows_that_servers_have_kept_their_data() {
+    let servers = servers(1);
+    let time = connect(&servers).await.once("any", LONG).scheduled().await.unwrap().unwrap();
+    let redsync = Redsync::builder().restart_guard(true).urls([servers[0].url()]).connect().await.unwrap();
+    for periods in 1..=5 {
+        let mark = format!("{periods}:done:{}:{}", LONG.as_secs(), (time - LONG * periods).as_secs());
+        let left = (LONG * (5 - periods)).max(HOUR).as_secs() * 1_000;
+        servers[0].set(&mark, "0123456789abcdef0123456789abcdef01234567.0my0th3ge@web-1:311", Some(left));
+
+        assert!(!redsync.once(periods.to_string(), LONG).is_done().await.unwrap(), "{periods} periods old");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_hides_its_uptime_is_not_said_to_have_restarted() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::InfoWithout("uptime_in_seconds")]);
+    let redsync = Redsync::builder().restart_guard(true).urls([front.url()]).build().unwrap();
+
+    let error = redsync.once("report", LONG).is_done().await.unwrap_err();
+
+    assert_contains(&error.to_string(), &["does not report its uptime"]);
 }

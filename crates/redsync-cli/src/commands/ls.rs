@@ -8,6 +8,7 @@ use crate::cli::LsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, node_json, print};
 use crate::show::held;
+use crate::show::jobs::Mark;
 use crate::show::moment::{elapsed, now_in_millis};
 use crate::store::nodes::Fleet;
 use crate::text::names;
@@ -24,6 +25,9 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
         print(&in_json(search.pattern.as_str(), fleet.addresses(), &listing))?;
     } else {
         let mut lines = held_in_text(&listing);
+        if report.verbose || args.all || search.pattern.as_str().contains(":done") {
+            lines.extend(listing.locks.iter().filter_map(Mark::of).map(|mark| mark.in_text()));
+        }
         if report.verbose {
             lines.extend(others_in_text(&listing));
         }
@@ -56,7 +60,7 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
             &format!("the list is incomplete: more than {most} locks match; use a narrower pattern"),
         );
     }
-    let unclear = listing.locks.len() - listing.held().count();
+    let unclear = others(listing).count();
     if unclear > 0 && !report.verbose {
         let names = if unclear == 1 { "1 name has" } else { &format!("{unclear} names have") };
         report.note("unclear", &format!("{names} leases on a minority of nodes only; -v shows them"));
@@ -68,14 +72,23 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
 /// One line for each held lock, in columns that explain themselves.
 fn held_in_text(listing: &Listing) -> Vec<String> {
     let now = now_in_millis();
-    let rows: Vec<[String; 6]> = listing.held().map(|(lock, holder)| row(lock, holder, now)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let locks = listing.held().filter(|(lock, _)| Mark::of(lock).is_none());
+    let rows: Vec<[String; 6]> = locks.map(|(lock, holder)| row(lock, holder, now)).collect();
+    let width = |column: usize| width_of(rows.iter().map(|row| row[column].chars().count()).collect());
     let widths: [usize; 6] = std::array::from_fn(width);
     let line = |row: &[String; 6]| {
         let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
+}
+
+/// The width of a column with cells of these lengths. A cell that is far longer than most shifts only its own line.
+fn width_of(mut lengths: Vec<usize>) -> usize {
+    const MOST_PADDING: usize = 24;
+    lengths.sort_unstable();
+    let median = lengths.get(lengths.len().saturating_sub(1) / 2).copied().unwrap_or_default();
+    lengths.into_iter().rfind(|length| *length <= median + MOST_PADDING).unwrap_or_default()
 }
 
 fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
@@ -110,11 +123,8 @@ fn purpose(lock: &ListedLock) -> Option<&'static str> {
     if lock.fence.is_some() || lock.waiting > 0 {
         return None;
     }
-    let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
     let mut parts = lock.name.as_str().rsplit(':');
     match (parts.next()?, parts.next()?, parts.next()) {
-        ("called", period, Some("done")) if is_number(period) => Some("marks a call of a job"),
-        (time, period, Some("done")) if is_number(time) && is_number(period) => Some("marks a run of a job"),
         (hash, "asked", Some(_)) if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             Some("asks to release the lock")
         }
@@ -123,9 +133,12 @@ fn purpose(lock: &ListedLock) -> Option<&'static str> {
 }
 
 /// The locks that no client holds on a majority of nodes.
+fn others(listing: &Listing) -> impl Iterator<Item = &ListedLock> {
+    listing.locks.iter().filter(|lock| !matches!(lock.state, LockState::Held(_)) && Mark::of(lock).is_none())
+}
+
 fn others_in_text(listing: &Listing) -> impl Iterator<Item = String> {
-    let others = listing.locks.iter().filter(|lock| !matches!(lock.state, LockState::Held(_)));
-    others.map(|lock| {
+    others(listing).map(|lock| {
         let mut holders: Vec<String> = lock.holders.iter().map(ToString::to_string).collect();
         // Sorted, because nodes answer in any order.
         holders.sort();

@@ -1,9 +1,13 @@
 //! `once`: runs a command once in each period, over all machines.
 
-use redsync::inspect::LastRun;
-use redsync::{Error, Guards, NodeError, Once};
+use std::future::pending;
+use std::time::Duration;
+
+use redsync::inspect::{LastRun, LockState};
+use redsync::{Error, Guards, Guess, NodeError, Once};
 use redsync_proto::words::in_words;
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::acquire::{Keeping, acquire};
 use crate::cli::OnceArgs;
@@ -15,6 +19,7 @@ use crate::process::signals::Signals;
 use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::held;
 use crate::show::moment::{ago, now_in_millis};
+use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
 
 pub(crate) async fn once(
@@ -40,17 +45,38 @@ pub(crate) async fn once(
         }
     }
     let job = job(fleet, args);
-    // A machine that comes later need not wait for the lock. An error shows again below.
-    let came_in = match signals.or_signal(async { Ok(job.scheduled().await) }).await? {
-        Ok(None) => return signals.or_signal(skipped(&job, args, report)).await,
-        came_in => came_in.ok().flatten(),
+    let refused = |error| refused(error, fleet, args);
+    // A machine that comes later need not wait for the lock.
+    let Some(call) = signals.or_signal(async { job.call().await.map_err(refused) }).await? else {
+        return signals.or_signal(skipped(&job, args, report)).await;
     };
     let keeping = Keeping::Renewed { at_least: None, at_most: run.max_hold };
-    let guard = acquire(fleet, &run.name, &run.acquire, keeping, signals, report).await?;
-    let begun = async { job.begin_under(guard, came_in).await.map_err(refused) };
+    let guard = tokio::select! {
+        biased;
+        guard = acquire(fleet, &run.name, &run.acquire, keeping, signals, report) => Some(guard?),
+        () = end_of_period(fleet, args) => None,
+    };
+    let begun = async {
+        match guard {
+            Some(guard) => call.begin_under(guard).await.map_err(refused),
+            None if call.is_done().await.unwrap_or(false) => Ok(None),
+            None => Err(left_to_next_period(args)),
+        }
+    };
     let Some(turn) = signals.or_signal(begun).await? else {
         return signals.or_signal(skipped(&job, args, report)).await;
     };
+    if let Some(guess) = turn.guess() {
+        let why = match guess {
+            Guess::RunIfUnknown => "--unknown run says so",
+            _ => "a new period has begun since",
+        };
+        let name = &run.name;
+        let message = format!(
+            "{name:?} may have run already: the nodes are new or lost their data; it runs now, because {why}"
+        );
+        report.warning("guessed", &message);
+    }
     let variables = [(SCHEDULED, turn.scheduled().as_secs().to_string())];
     let (guard, record) = turn.split();
     let guards = Guards::from(guard);
@@ -82,18 +108,73 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
     if let Some(factor) = args.run.acquire.timeout_factor {
         options = options.timeout_factor(factor);
     }
+    // `--try` needs a limit too. The least one will do, because `acquire` takes the lock.
+    let limit = if args.run.acquire.gives_up_at_once() {
+        Some(Duration::from_millis(1))
+    } else {
+        args.run.acquire.wait
+    };
+    if let Some(limit) = limit {
+        options = options.wait(limit);
+    }
     let job = fleet.redsync.once(&args.run.name, args.every).with(options);
     let job = if args.at_most_once { job.at_most_once() } else { job };
     args.unknown.map_or(job.clone(), |runs| job.run_if_unknown(runs))
 }
 
-fn refused(error: Error) -> Failure {
-    let is_unknown = error.nodes().iter().any(|node| matches!(node, NodeError::Withheld { .. }));
-    let failure = Failure::from(error);
-    match is_unknown {
-        true => failure.advising("; they may have forgotten that the command has run: --unknown run runs it now, --unknown skip does not"),
-        false => failure,
+/// Ends when this call has waited behind others for a whole period. The next period's callers then take its place, so that
+/// processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
+async fn end_of_period(fleet: &Fleet, args: &OnceArgs) {
+    if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
+        return pending().await;
     }
+    sleep(args.every).await;
+    // A wait for failed or restarted nodes ends by itself, and names its own cause.
+    while let Ok(inspection) = fleet.redsync.inspect(&args.run.name).await {
+        let withheld = Withheld::of(&inspection, fleet.restart_guard_for(args.run.acquire.expiry()));
+        let voters =
+            inspection.nodes().iter().filter(|node| node.answer.is_ok() && withheld.vote(node).is_none());
+        if voters.count() > fleet.size() / 2 && !matches!(inspection.state(), LockState::Free) {
+            return;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    pending().await
+}
+
+fn left_to_next_period(args: &OnceArgs) -> Failure {
+    let exit = args.run.acquire.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict);
+    let (name, period) = (&args.run.name, in_words(args.every));
+    Failure::new(
+        exit,
+        "taken",
+        format!("{name:?} is not done, and its lock was taken for a whole period of {period}"),
+    )
+    .advising("; this call leaves the job to the next one: pass --wait to wait longer")
+}
+
+/// Explains `error`. Nodes that lost their data get one sentence together.
+fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
+    let wait = |node: &NodeError| match node {
+        NodeError::Withheld { wait, .. } => *wait,
+        _ => None,
+    };
+    let mut waits: Vec<Duration> = error.nodes().iter().filter_map(wait).collect();
+    waits.sort_unstable();
+    let (total, tolerated) = (fleet.size(), fleet.size().saturating_sub(1) / 2);
+    // So many of the restarted nodes must tell again. If there are too few, other nodes are the cause.
+    let lacking = error.nodes().len().saturating_sub(tolerated);
+    let wait = lacking.checked_sub(1).and_then(|index| waits.get(index)).filter(|_| args.unknown.is_none());
+    let failure = Failure::from(error);
+    let Some(wait) = wait else { return failure };
+    let nodes = match total {
+        1 => "the servers".to_owned(),
+        _ => format!("{} of {total} nodes", waits.len()),
+    };
+    let (name, wait) = (&args.run.name, in_words(*wait));
+    failure
+        .saying(format!("{name:?} does not run for another {wait}: {nodes} are new, restarted or took over"))
+        .advising("; they may have forgotten that the command has run: --unknown run runs it now, --unknown skip does not")
 }
 
 /// Says why the command does not run.

@@ -9,16 +9,24 @@ use crate::cli::StatusArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis, one_line};
 use crate::show::fence::FenceState;
-use crate::show::held;
 use crate::show::queue::Queue;
 use crate::show::slots::Slots;
 use crate::show::withheld::{Vote, Withheld};
+use crate::show::{held, jobs};
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Fleet;
 use crate::text::names;
 
 pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {
-    let (inspection, slots) = tokio::join!(fleet.redsync.inspect(&args.name), Slots::of(fleet, &args.name));
+    // The search for marks scans the servers' keys. Scripts that poll do not read its result.
+    let runs = async {
+        match report.json || args.exit_code {
+            true => String::new(),
+            false => jobs::last_runs(fleet, &args.name).await,
+        }
+    };
+    let (inspection, slots, runs) =
+        tokio::join!(fleet.redsync.inspect(&args.name), Slots::of(fleet, &args.name), runs);
     let inspection = inspection?;
     // The expiry of the next client is unknown. Assumes the default.
     let withheld = Withheld::of(&inspection, fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY));
@@ -30,6 +38,7 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
         Some(slots) => slots.in_text(&args.name, &inspection),
         None => in_text(&args.name, &inspection, &withheld),
     };
+    text.push_str(&runs);
     if let Some(store) = fleet.store() {
         text.push_str(&format!("\n  {store}"));
     } else if state == State::Free && fleet.size() == 1 {

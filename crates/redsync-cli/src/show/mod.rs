@@ -2,6 +2,7 @@
 
 pub(crate) mod fence;
 pub(crate) mod held;
+pub(crate) mod jobs;
 pub(crate) mod moment;
 pub(crate) mod queue;
 pub(crate) mod slots;

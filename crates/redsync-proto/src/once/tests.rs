@@ -89,7 +89,7 @@ fn a_start_by_hand_costs_no_day() {
         assert_eq!(runs.len() as u64, DAYS, "{hours} hours later");
         let longest = runs.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
         // In the last third of a day, a start by hand takes the place of the next planned one.
-        assert!(longest <= DAY + if hours < 16 { 0 } else { 8 * HOUR }, "{hours} hours later: {longest} s");
+        assert!(longest <= DAY + if hours <= 16 { 0 } else { 8 * HOUR }, "{hours} hours later: {longest} s");
     }
 }
 
@@ -115,20 +115,23 @@ fn a_caller_that_waited_gets_no_turn_for_a_job_that_was_not_due_when_it_came() {
     let vote =
         |waited: u64| daily().vote(known(Some(25 * HOUR), 9 * DAY), Duration::from_secs(waited), false);
     assert_eq!(vote(0), JobVote::Due);
-    assert_eq!(vote(9 * HOUR), JobVote::Due);
-    assert_eq!(vote(10 * HOUR), JobVote::Ran);
+    assert_eq!(vote(8 * HOUR), JobVote::Due);
+    assert_eq!(vote(9 * HOUR), JobVote::Ran);
 }
 
 #[test]
 fn a_node_without_a_mark_knows_only_what_it_can_remember() {
     let vote = |known, at_most_once| daily().vote(known, Duration::ZERO, at_most_once);
-    assert_eq!(vote(known(None, 15 * HOUR), false), JobVote::Unknown { wait: Duration::from_secs(HOUR) });
-    assert_eq!(vote(known(None, 16 * HOUR), false), JobVote::Due);
+    assert_eq!(
+        vote(known(None, 15 * HOUR + 30), false),
+        JobVote::Unknown { wait: Duration::from_secs(HOUR) }
+    );
+    assert_eq!(vote(known(None, 16 * HOUR + 30), false), JobVote::Due);
     // An older mark shows that the node has kept its data.
     assert_eq!(vote(known(Some(25 * HOUR), HOUR), false), JobVote::Due);
     assert_eq!(
         vote(known(Some(25 * HOUR), HOUR), true),
-        JobVote::Unknown { wait: Duration::from_secs(15 * HOUR) }
+        JobVote::Unknown { wait: Duration::from_secs(15 * HOUR + 30) }
     );
     assert_eq!(vote(known(Some(HOUR), 2 * HOUR), true), JobVote::Ran);
     assert_eq!(
@@ -144,7 +147,8 @@ fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job
         let known = KnownRun { present: Duration::from_secs(5 * HOUR), ..known(None, uptime) };
         daily().vote(known, Duration::ZERO, at_most_once)
     };
-    let unknown = |hours: u64| JobVote::Unknown { wait: Duration::from_secs(hours * HOUR) };
+    let unknown =
+        |hours: u64| JobVote::Unknown { wait: Duration::from_secs(hours * HOUR + hours.min(1) * 30) };
     assert_eq!([vote(5 * HOUR, false), vote(5 * HOUR, true)], [unknown(0), unknown(11)]);
     assert_eq!(vote(4 * HOUR, false), unknown(12), "it may have run in this period");
 
@@ -185,7 +189,34 @@ fn marks_are_named_after_the_job_and_a_time_that_no_job_starts_at() {
     assert_eq!(quarter.since_its_start(noon), Duration::from_micros(900_000_000 / 11));
     let name = LockName::new("report").unwrap();
     assert_eq!(quarter.mark_of(&name, 2).unwrap().as_str(), "report:done:900:1800");
-    assert!(quarter.mark_of(&LockName::new("n".repeat(1011)).unwrap(), 2).is_err());
+}
+
+#[test]
+fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
+    let refusal = |name: &str| daily().mark_of(&LockName::new(name).unwrap(), 2).unwrap_err().to_string();
+    assert_eq!(
+        refusal(&"n".repeat(1011)),
+        "invalid name: it has 1011 bytes; the most for a job with this period is 1006"
+    );
+    assert!(refusal("{a}:redsync").contains("a job's name cannot have"));
+}
+
+#[test]
+fn the_name_of_a_mark_tells_its_job() {
+    let job = LockName::new("a:done:b").unwrap();
+    assert_eq!(Period::job_of(&daily().mark_of(&job, 7).unwrap()), Some(("a:done:b", daily(), true)));
+    assert_eq!(Period::job_of(&daily().call_of(&job).unwrap()), Some(("a:done:b", daily(), false)));
+    for other in ["a", "a:done:60", "a:done:0:0", "a:done:60:61", "a:done::", "a:done:60:60:60"] {
+        assert_eq!(Period::job_of(&LockName::new(other).unwrap()), None, "{other}");
+    }
+}
+
+#[test]
+fn a_refusal_lasts_until_a_majority_can_tell() {
+    let wait = |votes: &[JobVote]| JobVote::wait_for_majority(votes, Quorum::of(3).unwrap());
+    let unknown = |seconds| JobVote::Unknown { wait: Duration::from_secs(seconds) };
+    assert_eq!(wait(&[unknown(9), JobVote::Due, unknown(5)]), Some(Duration::from_secs(5)));
+    assert_eq!((wait(&[unknown(9)]), wait(&[unknown(9), JobVote::Ran])), (None, None));
 }
 
 #[test]

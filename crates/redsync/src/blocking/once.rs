@@ -7,7 +7,7 @@ use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
 use crate::lock::lost::LostSignal;
 use crate::options::LockOptions;
-use crate::several::once::{LastRun, Once as AsyncOnce, Record};
+use crate::several::once::{Guess, LastRun, Once as AsyncOnce, Record};
 
 /// A job that runs once in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
 ///
@@ -93,6 +93,11 @@ impl Turn {
     /// The time that the caller came for; see [`redsync::Turn::scheduled`](crate::Turn::scheduled).
     pub fn scheduled(&self) -> Duration {
         self.record.scheduled
+    }
+
+    /// Why the caller has the turn although the job may have run; see [`redsync::Turn::guess`](crate::Turn::guess).
+    pub const fn guess(&self) -> Option<Guess> {
+        self.record.guess
     }
 
     /// Runs `work` on this thread; see [`Guard::run`].

@@ -41,12 +41,14 @@ pub struct Guard<F = ()> {
     releases_on_drop: bool,
     /// True if an event said that the lock was acquired, and none has said yet how it ended.
     owes_event: bool,
+    /// When the client began to ask for the lock. A waiter may have drawn its present token later.
+    pub(crate) asked: Instant,
     fence: F,
 }
 
 impl Guard {
     pub(crate) fn new(leases: Arc<LeaseSet>) -> Self {
-        Self { leases, releases_on_drop: true, owes_event: false, fence: () }
+        Self { asked: leases.drawn, leases, releases_on_drop: true, owes_event: false, fence: () }
     }
 
     /// Takes back what a failed attempt was granted. Returns when that is done, or after the time that is left and a short
@@ -56,11 +58,6 @@ impl Guard {
         let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
         // Boxed, to keep the future small for callers that get the lock.
         self.releases_on_drop = Box::pin(until(clock, end, self.leases.undo())).await.is_none();
-    }
-
-    /// When the client began to ask for the lock.
-    pub(crate) fn asked(&self) -> Instant {
-        self.leases.drawn
     }
 
     /// The same guard with the fence that the nodes agreed on, if `F` has one.
@@ -79,7 +76,13 @@ impl<F> Guard<F> {
     pub(crate) fn with_fence<G>(mut self, fence: G) -> Guard<G> {
         // Dropping `self` here must not release.
         let releases_on_drop = std::mem::take(&mut self.releases_on_drop);
-        Guard { leases: Arc::clone(&self.leases), releases_on_drop, owes_event: self.owes_event, fence }
+        Guard {
+            leases: Arc::clone(&self.leases),
+            releases_on_drop,
+            owes_event: self.owes_event,
+            asked: self.asked,
+            fence,
+        }
     }
 
     /// The caller has the guard from here on, so that its end is an event.

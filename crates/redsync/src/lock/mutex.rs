@@ -380,6 +380,10 @@ pub(crate) async fn wait_and_lock(
         Way::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
         Way::Polling(delay) => Box::pin(poll(core, settings, delay, end, tries)).await,
     };
+    let locked = locked.map(|mut guard| {
+        guard.asked = acquiring.began;
+        guard
+    });
     match end {
         Some(_) => locked.map_err(|error| at_the_limit(core, settings, error)),
         None => locked,

@@ -6,9 +6,10 @@ mod marks;
 
 use std::time::Duration;
 
-pub use self::marks::LastRun;
-use self::marks::{Answer, Marks};
+use self::marks::{Answer, Came, Marks, Undecided};
+pub use self::marks::{Guess, LastRun};
 use crate::error::{Error, Lost};
+use crate::inspect::LockState;
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
 use crate::options::LockOptions;
@@ -36,9 +37,9 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **When it is due.** A period after its last run began. Also after two thirds of a period, if nobody has called it for 2/7 of a
-/// period. So a daily job runs every day, even when clocks change, and after random delays of up to eight hours. No clock has to be right.
-/// All callers must use the same length.
+/// **When it is due.** A period after the caller of its last run came. Also after more than two thirds of a period, if nobody has called it
+/// for 2/7 of a period. So a daily job runs every day, even when clocks change, and after random delays of less than eight hours. No clock
+/// has to be right. All callers must use the same length: the shortest gap between two planned runs.
 ///
 /// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job must allow that. With
 /// [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may not be done at all.
@@ -66,6 +67,7 @@ impl Redsync {
 
 impl Once {
     /// The same job with `options` for its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
+    /// If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
     /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(LockOptions { hold_at_least: None, ..options });
@@ -125,20 +127,57 @@ impl Once {
     ///
     /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
-        let came = self.mutex.redsync.core.clock.now();
-        // A caller that comes after the work need not wait for the lock. If the nodes do not tell yet, they may do so below.
-        let came_in = match self.scheduled().await {
-            Ok(None) => return Ok(None),
-            came_in => came_in.ok().flatten(),
-        };
-        self.turn(self.mutex.lock().await?, came_in, came).await
+        let Some(call) = self.call().await? else { return Ok(None) };
+        call.begin_under(self.mutex.lock().await?).await
+    }
+
+    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns `None` if the job has run.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the lock cannot help.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn call(&self) -> Result<Option<JobCall>, Error> {
+        let marks = self.marks()?;
+        let mut came = Came { at: marks.core.attend_caller()?, is_called: None };
+        let mut asked = marks.ask_once(None).await;
+        if let Err(Undecided { wait: Some(wait), .. }) = asked {
+            if let Some(end) = marks.end_of_doubt(wait) {
+                // The caller counts as one that comes when the nodes can tell.
+                came.at = end;
+            } else if self.is_idle(&marks).await {
+                // A holder may have recorded the job, and left, since the first answer.
+                asked = match marks.ask_once(None).await {
+                    Err(Undecided { error, wait: Some(_) }) => return Err(error),
+                    asked => asked,
+                };
+            }
+        }
+        let mut came_in = None;
+        // If the nodes do not tell yet, they may do so under the lock.
+        if let Ok(answer) = asked {
+            // If this fails, the job may be due early.
+            let _ = marks.count_call(&answer).await;
+            let Answer::Due(due) = answer else { return Ok(None) };
+            (came_in, came.is_called) = (Some(due.time), Some(due.is_called));
+        }
+        Ok(Some(JobCall { job: self.clone(), came, came_in }))
+    }
+
+    /// True if nobody holds the job's lock, so that nobody is about to record a run.
+    async fn is_idle(&self, marks: &Marks) -> bool {
+        let inspection = self.mutex.redsync.inspect(&marks.job).await;
+        inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
     }
 
     /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released if the job has run.
     ///
     /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`. If it returns `None`, the job
     /// has run, and the caller needs no lock. After an error, `came_in` is `None`. A caller that waited for the lock gets no turn if the
-    /// job was not due when it began to wait.
+    /// job was not due when it began to wait. Prefer [`call`](Once::call), which also refuses at once if waiting cannot help.
     ///
     /// # Errors
     ///
@@ -148,35 +187,34 @@ impl Once {
     ///
     /// As [`begin`](Once::begin).
     pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
-        let came = guard.asked();
+        let came = Came { at: guard.asked, is_called: None };
         self.turn(guard, came_in, came).await
     }
 
-    async fn turn(
-        &self,
-        guard: Guard,
-        came_in: Option<Duration>,
-        came: Instant,
-    ) -> Result<Option<Turn>, Error> {
+    async fn turn(&self, guard: Guard, came_in: Option<Duration>, came: Came) -> Result<Option<Turn>, Error> {
         let marks = self.marks()?;
         if *guard.name() != marks.job {
             let reason = format!("it is of lock {:?}, not {:?}", guard.name(), marks.job);
             return Err(InvalidOption::new("guard", reason).into());
         }
-        let Answer::Due(present) = marks.ask(Some(came)).await? else {
+        let Answer::Due(due) = marks.ask(Some(came)).await? else {
             // The next waiter looks for itself. If this fails, the lock expires.
             let _ = guard.unlock().await;
             return Ok(None);
         };
-        let began = self.mutex.redsync.core.clock.now();
+        // The time in the queue does not count. Else a run that starts late would cost the next period its run.
+        let began = came.at.min(marks.core.clock.now());
         if self.at_most_once {
             marks.write(began).await?;
         }
         // SAFETY RULE (protocol §12): the job starts while its caller holds the lock. Else another may have done it meanwhile.
         guard.lost().check()?;
         let is_marked_until = self.at_most_once.then(|| began + self.period);
-        let scheduled = came_in.unwrap_or(present);
-        Ok(Some(Turn { guard, record: Record { marks, began, scheduled, is_marked_until } }))
+        let scheduled = came_in.unwrap_or(due.time);
+        Ok(Some(Turn {
+            guard,
+            record: Record { marks, began, scheduled, guess: due.guess, is_marked_until },
+        }))
     }
 
     /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.
@@ -195,7 +233,7 @@ impl Once {
         let answer = marks.ask(None).await?;
         // If this fails, the job may be due early.
         let _ = marks.count_call(&answer).await;
-        Ok(if let Answer::Due(time) = answer { Some(time) } else { None })
+        Ok(if let Answer::Due(due) = answer { Some(due.time) } else { None })
     }
 
     /// True if the job has run, and is not due again. It takes no lock, and changes nothing.
@@ -232,6 +270,44 @@ impl Once {
     }
 }
 
+/// A call of a job that may be due: what [`Once::call`] returns. It remembers when the caller came.
+#[derive(Debug)]
+#[must_use = "a call does nothing until it begins"]
+pub struct JobCall {
+    job: Once,
+    came: Came,
+    came_in: Option<Duration>,
+}
+
+impl JobCall {
+    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the lock, if the job has run meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As [`Once::begin_under`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Once::begin`].
+    pub async fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
+        self.job.turn(guard, self.came_in, self.came).await
+    }
+
+    /// True if a run is recorded that makes this call needless. It takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As [`Once::is_done`].
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn is_done(&self) -> Result<bool, Error> {
+        let asked = self.job.marks()?.ask_once(Some(self.came)).await;
+        Ok(matches!(asked.map_err(|undecided| undecided.error)?, Answer::Done(_)))
+    }
+}
+
 /// The right to do a job in one period: what [`Once::begin`] returns.
 ///
 /// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the next caller gets the
@@ -255,6 +331,11 @@ impl Turn {
     /// [fence](crate::Mutex::fenced) of the lock tells them apart.
     pub fn scheduled(&self) -> Duration {
         self.record.scheduled
+    }
+
+    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it is due.
+    pub const fn guess(&self) -> Option<Guess> {
+        self.record.guess
     }
 
     /// Runs `work` while the lock is held; see [`Guard::run`].
@@ -312,6 +393,7 @@ pub(crate) struct Record {
     marks: Marks,
     began: Instant,
     pub(crate) scheduled: Duration,
+    pub(crate) guess: Option<Guess>,
     /// Until when the mark counts that was written before the work, if one was.
     is_marked_until: Option<Instant>,
 }

@@ -1,6 +1,8 @@
-//! What the nodes know about a job: marks, which are leases that no client releases.
+//! What the nodes know about a job: marks, which are leases that only the next run releases.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::ask::{Returned, uptime_if};
@@ -27,10 +29,45 @@ pub(super) struct Marks {
 
 /// Whether a job is to be done.
 pub(super) enum Answer {
-    /// It is. The present period belongs to this time.
-    Due(Duration),
+    /// It is.
+    Due(Due),
     /// It is not. `None` if nobody knows whether it has run.
     Done(Option<LastRun>),
+}
+
+/// A job that is to be done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Due {
+    /// The time that the present period belongs to.
+    pub(super) time: Duration,
+    /// True if a node knows of a call within the last [`Period::silence`].
+    pub(super) is_called: bool,
+    pub(super) guess: Option<Guess>,
+}
+
+/// Why a job runs although the nodes cannot say whether it already has, because they are new or lost their data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Guess {
+    /// The nodes have forgotten no run of the present period, by their clocks. The last run may have been just before it.
+    NewPeriod,
+    /// [`Once::run_if_unknown`](crate::Once::run_if_unknown) says so.
+    RunIfUnknown,
+}
+
+/// When a caller came. It gets a turn only if the job was due then.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Came {
+    pub(super) at: Instant,
+    /// True if the job had been called just before. `None` if the nodes did not tell. Later, they also know the caller's own call.
+    pub(super) is_called: Option<bool>,
+}
+
+/// Too few nodes say whether a job is to be done.
+pub(super) struct Undecided {
+    pub(super) error: Error,
+    /// How long this lasts, if a majority has answered and the reason is lost data.
+    pub(super) wait: Option<Duration>,
 }
 
 /// The run because of which a job is not due.
@@ -64,47 +101,82 @@ impl Marks {
 
     /// Returns whether the job is to be done; or for a caller that holds the lock, whether it was when the caller `came`. Such a caller
     /// goes on asking for the expiry if too few nodes tell. Any other caller does so until the limit of its wait, if it has one.
-    pub(super) async fn ask(&self, came: Option<Instant>) -> Result<Answer, Error> {
+    pub(super) async fn ask(&self, came: Option<Came>) -> Result<Answer, Error> {
         let began = self.core.attend_caller()?;
         let end = match came {
-            Some(_) => began + self.config.timing.expiry.as_duration(),
+            Some(came) => began.max(came.at) + self.expiry(),
             None => self.config.options().wait.end(began).unwrap_or(began),
         };
         loop {
-            self.core.connect(Some(&self.job)).await;
-            let (mut votes, mut errors, mut time) = (Vec::new(), Vec::new(), Duration::ZERO);
-            let (job, period, is_guarded) =
-                (self.job.clone(), self.period, self.config.settings.restart_guard);
-            let mut answers =
-                self.core.ask(RequestKind::Look, self.core.everyone(), self.timeout(), |node| {
-                    let job = job.clone();
-                    async move { Seen::on(&*node, &job, period, is_guarded).await }
-                });
-            while let Some((index, returned)) = answers.next().await {
-                let Ok(seen) = returned.map_err(|error| errors.push(error)) else { continue };
-                let waited = came.map_or(Duration::ZERO, |came| self.core.clock.now().saturating_since(came));
-                let vote = period.vote(seen.run, waited, self.at_most_once);
-                if let JobVote::Unknown { wait } = vote {
-                    errors.push(NodeError::Withheld { node: self.node_name(index), wait: Some(wait) });
-                }
-                votes.push(vote);
-                time = time.max(period.time_of(period.number_at(seen.micros)));
-                match JobVote::decide(&votes, self.core.quorum) {
-                    Some(JobVote::Ran) => return Ok(Answer::Done(seen.last_run(period))),
-                    Some(_) => return Ok(Answer::Due(time)),
-                    None => {}
-                }
+            match self.ask_once(came).await {
+                Ok(answer) => return Ok(answer),
+                Err(undecided) => self.core.pause_after(undecided.error, end).await?,
             }
-            if JobVote::is_presumed_due(&votes, self.core.quorum) {
-                return Ok(Answer::Due(time));
+        }
+    }
+
+    /// As [`ask`](Self::ask), without a retry.
+    pub(super) async fn ask_once(&self, came: Option<Came>) -> Result<Answer, Undecided> {
+        self.core.connect(Some(&self.job)).await;
+        let (mut votes, mut errors, mut due) = (Vec::new(), Vec::new(), Due::default());
+        let (period, quorum, is_guarded) =
+            (self.period, self.core.quorum, self.config.settings.restart_guard);
+        let waited = || came.map_or(Duration::ZERO, |came| self.core.clock.now().saturating_since(came.at));
+        let mut answers = self.core.ask(RequestKind::Look, self.core.everyone(), self.timeout(), |node| {
+            let (job, waited) = (self.job.clone(), waited());
+            async move {
+                let mut seen = Seen::on(&*node, &job, period).await?;
+                // SAFETY RULE (protocol §12): the client asks for the uptime after the marks. A restart in between then makes it smaller.
+                if is_guarded {
+                    seen.run.uptime = remembered(&*node, &job, period, seen.micros, waited).await?;
+                }
+                Ok(seen)
             }
-            match self.runs_if_unknown.filter(|_| votes.len() >= self.core.quorum.majority()) {
-                Some(true) => return Ok(Answer::Due(time)),
-                Some(false) => return Ok(Answer::Done(None)),
+        });
+        let mut is_uptime_hidden = false;
+        while let Some((index, returned)) = answers.next().await {
+            let Ok(mut seen) = returned.map_err(|error| errors.push(error)) else { continue };
+            due.is_called |= seen.run.is_called;
+            due.time = due.time.max(period.time_of(period.number_at(seen.micros)));
+            seen.run.is_called =
+                seen.needs_whole_period || came.and_then(|came| came.is_called).unwrap_or(seen.run.is_called);
+            let vote = period.vote(seen.run, waited(), self.at_most_once);
+            if let JobVote::Unknown { wait } = vote {
+                // No wait helps a node that does not tell its uptime.
+                let wait = (seen.run.uptime != Uptime::Unknown).then_some(wait);
+                is_uptime_hidden |= wait.is_none();
+                errors.push(NodeError::Withheld { node: self.node_name(index), wait });
+            }
+            votes.push(vote);
+            match JobVote::decide(&votes, quorum) {
+                Some(JobVote::Ran) => return Ok(Answer::Done(seen.last_run(period))),
+                Some(_) => return Ok(Answer::Due(due)),
                 None => {}
             }
-            self.core.pause_after(self.core.no_quorum(Some(job), Operation::Lock, errors), end).await?;
         }
+        if JobVote::is_presumed_due(&votes, quorum) {
+            return Ok(Answer::Due(Due { guess: Some(Guess::NewPeriod), ..due }));
+        }
+        let wait = JobVote::wait_for_majority(&votes, quorum);
+        match self.runs_if_unknown.filter(|_| wait.is_some()) {
+            Some(true) => Ok(Answer::Due(Due { guess: Some(Guess::RunIfUnknown), ..due })),
+            Some(false) => Ok(Answer::Done(None)),
+            None => Err(Undecided {
+                error: self.core.no_quorum(Some(self.job.clone()), Operation::Lock, errors),
+                wait: wait.filter(|_| !is_uptime_hidden),
+            }),
+        }
+    }
+
+    /// Returns when nodes that lost their data can tell again, which is in `wait`. `None` if the caller does not wait for that.
+    ///
+    /// Without a limit, it waits for two expiries: about as long as the lock keeps it waiting after a restart, and one more.
+    pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
+        let now = self.core.clock.now();
+        let limit = self.config.options().wait.end(now).unwrap_or(now + self.expiry() * 2);
+        // SAFETY RULE (protocol §12): waiting gives no turn for a job that must not run twice. It may have run just before the caller came.
+        // Servers count their uptime in whole seconds.
+        (!self.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
     }
 
     /// Records a call that got `answer`, unless it is of the same group of callers as the last or the present run.
@@ -140,7 +212,7 @@ impl Marks {
 
     /// Records a run that `began` then: writes its mark to a majority of nodes. Tries for as long as the expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
-        let end = self.core.attend_caller()? + self.config.timing.expiry.as_duration();
+        let end = self.core.attend_caller()? + self.expiry();
         loop {
             let ago = self.core.clock.now().saturating_since(began);
             let (job, period, mut claim) = (self.job.clone(), self.period, self.config.claim.clone());
@@ -164,6 +236,10 @@ impl Marks {
         }
     }
 
+    fn expiry(&self) -> Duration {
+        self.config.timing.expiry.as_duration()
+    }
+
     fn timeout(&self) -> Duration {
         self.config.timing.timeout * REQUESTS
     }
@@ -178,47 +254,78 @@ struct Seen {
     run: KnownRun,
     /// The node's clock.
     micros: u64,
-    /// The marks of this period and of the last one, the latest first.
+    /// All its marks, that of the latest run first.
     marks: Vec<(LockName, Holder)>,
+    /// True if that mark is of a period and not of a run, so that the job is never due early.
+    needs_whole_period: bool,
 }
 
 impl Seen {
-    async fn on(
-        node: &dyn Node,
-        job: &LockName,
-        period: Period,
-        is_guarded: bool,
-    ) -> Result<Self, NodeFault> {
-        let named = |name: Result<LockName, InvalidOption>| {
-            name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
-        };
+    /// Reads all marks. The uptime is left as unbroken.
+    async fn on(node: &dyn Node, job: &LockName, period: Period) -> Result<Self, NodeFault> {
         let calls = node.inspect(&named(period.call_of(job))?).await?;
         let micros = calls.micros.ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))?;
-        let (mut ago, mut is_called, mut marks) = (None, calls.holder.is_some(), Vec::new());
-        let present = period.number_at(micros);
-        for number in [present, present.saturating_sub(1)] {
+        let read = |number| async move {
             let name = named(period.mark_of(job, number))?;
-            let Some(holder) = node.inspect(&name).await?.holder else { continue };
+            let Some(holder) = node.inspect(&name).await?.holder else { return Ok::<_, NodeFault>(None) };
             let left = if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO };
-            let began = period.began(left);
-            // 5d0a0db marks a period, not a run. This matters for as long as it runs beside later versions.
-            if began.is_none() && ago.is_none() {
-                let since = period.since_its_start(micros) + period.time_of(present - number);
-                (ago, is_called) = (Some(since.saturating_sub(period.slack())), true);
-            }
-            ago = ago.or(began);
-            marks.push((name, holder));
-        }
-        // SAFETY RULE (protocol §12): the client asks for the uptime after the marks. A restart in between then makes the uptime smaller.
-        let uptime = uptime_if(is_guarded, node, job).await?;
-        let run = KnownRun { ago, is_called, uptime, present: period.since_its_start(micros) };
-        Ok(Self { run, micros, marks })
+            Ok(Some((period.read_mark(number, left, micros), (name, holder))))
+        };
+        // All requests travel at once, so a far node costs one round trip.
+        let mut reads: Vec<_> =
+            period.numbers_of_marks(micros).map(|number| Box::pin(read(number))).collect();
+        let mut results = Vec::new();
+        poll_fn(|context| {
+            reads.retain_mut(|read| {
+                read.as_mut().poll(context).map(|result| results.push(result)).is_pending()
+            });
+            if reads.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        let mut marks = results.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+        marks.sort_by_key(|((ago, _), _)| *ago);
+        let (ago, needs_whole_period) = marks.first().map(|(read, _)| *read).unzip();
+        let (is_called, present) = (calls.holder.is_some(), period.since_its_start(micros));
+        Ok(Self {
+            run: KnownRun { ago, is_called, uptime: Uptime::Unbroken, present },
+            micros,
+            marks: marks.into_iter().map(|(_, mark)| mark).collect(),
+            needs_whole_period: needs_whole_period.unwrap_or(false),
+        })
     }
 
     fn last_run(mut self, period: Period) -> Option<LastRun> {
         let due_in = period.wait(self.run.ago?, true);
         Some(LastRun { holder: self.marks.swap_remove(0).1, due_in })
     }
+}
+
+/// Returns for how long `node` has forgotten no run that matters to a caller that has `waited`. The node's clock shows `micros`.
+///
+/// SAFETY RULE (protocol §12): in a cluster, each mark has a server of its own, so the uptime of the lock's server says nothing.
+async fn remembered(
+    node: &dyn Node,
+    job: &LockName,
+    period: Period,
+    micros: u64,
+    waited: Duration,
+) -> Result<Uptime, NodeFault> {
+    let mut least = None;
+    for number in period.numbers_of_marks(micros).filter(|number| *number <= period.number_at(micros)) {
+        // The run of this mark began at least that long ago.
+        let over_for = period.since_start_of(number + 1, micros);
+        if over_for >= period.length() + waited {
+            break;
+        }
+        let uptime = match node.uptime(&named(period.mark_of(job, number))?).await? {
+            Uptime::Unbroken => continue,
+            Uptime::Unknown => return Ok(Uptime::Unknown),
+            Uptime::Contested(_) => over_for,
+            Uptime::AtLeast(uptime) => uptime.max(over_for),
+        };
+        least = Some(uptime.min(least.unwrap_or(uptime)));
+    }
+    Ok(least.map_or(Uptime::Unbroken, Uptime::AtLeast))
 }
 
 /// Writes the mark of a run that began `ago` to one node. A node that has the mark of a later run keeps it.
@@ -229,21 +336,24 @@ async fn write_on(
     mut claim: Claim,
     ago: Duration,
 ) -> Result<Uptime, NodeFault> {
-    let seen = Seen::on(node, job, period, node.may_fail_over()).await?;
-    if seen.run.ago.is_none_or(|there| there >= ago) {
-        // The job was due, so former marks are of no use.
-        for (name, holder) in seen.marks.iter().filter(|(_, holder)| holder.token() != claim.token.as_str()) {
-            if let Ok(token) = Token::from_text(holder.token()) {
-                node.release(name, &token, Succession::HandOver).await?;
-            }
-        }
-        // For 5d0a0db, the name says which period has had its run. After long work, waiters must still find the mark.
-        let is_of_former = seen.run.present < ago && ago < period.third();
-        let name = period.mark_of(job, period.number_at(seen.micros).saturating_sub(is_of_former.into()));
-        claim.name = name.map_err(|error| NodeFault::refused("NAME", error.to_string()))?;
-        node.acquire(&claim).await?;
+    let seen = Seen::on(node, job, period).await?;
+    let later = seen.marks.first().filter(|_| seen.run.ago.is_some_and(|there| there < ago));
+    if let Some((name, _)) = later {
+        return uptime_if(node.may_fail_over(), node, name).await;
     }
-    uptime_if(node.may_fail_over(), node, job).await
+    // The job was due, so former marks are of no use. In a cluster, one that stays would hide the loss of the new one.
+    for (name, holder) in seen.marks.iter().filter(|(_, holder)| holder.token() != claim.token.as_str()) {
+        if let Ok(token) = Token::from_text(holder.token()) {
+            node.release(name, &token, Succession::HandOver).await?;
+        }
+    }
+    claim.name = named(period.mark_of(job, period.number_of_new_mark(seen.micros, ago)))?;
+    node.acquire(&claim).await?;
+    uptime_if(node.may_fail_over(), node, &claim.name).await
+}
+
+fn named(name: Result<LockName, InvalidOption>) -> Result<LockName, NodeFault> {
+    name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
 }
 
 /// How many requests a node answers one after the other, each in the time for one.

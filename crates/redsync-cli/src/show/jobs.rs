@@ -1,0 +1,86 @@
+//! The marks that `once` leaves on the nodes, for `status` and `ls`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use redsync::inspect::{Holder, ListedLock, Search, TimeLeft};
+use redsync_proto::Period;
+use redsync_proto::words::in_words;
+use tokio::time::timeout;
+
+use crate::show::held;
+use crate::show::moment::{ago, now_in_millis};
+use crate::store::nodes::Fleet;
+use crate::text::names;
+
+/// Returns a line about the last run of the job `name`, for each period that it is used with. Each line begins with a line break.
+///
+/// Only the names of the marks tell the period, so this scans the keys. It finds nothing where that fails or takes too long.
+pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
+    let escaped = |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\').then_some('\\').into_iter().chain([c]);
+    let Ok(search) =
+        Search::matching(format!("{}:done:*", name.chars().flat_map(escaped).collect::<String>()))
+    else {
+        return String::new();
+    };
+    let Ok(Ok(listing)) = timeout(LONGEST_SCAN, fleet.redsync.list(&search)).await else {
+        return String::new();
+    };
+    let mut marks: Vec<Mark<'_>> =
+        listing.locks.iter().filter_map(Mark::of).filter(|mark| mark.is_of_run && mark.job == name).collect();
+    marks.sort_by_key(|mark| left_of(mark.holder));
+    // A later mark replaces an earlier one.
+    let latest: BTreeMap<Duration, Mark<'_>> =
+        marks.into_iter().map(|mark| (mark.period.length(), mark)).collect();
+    let line = |mark: &Mark<'_>| format!("\n  the job last {}{}", mark.run(), mark.next_run());
+    latest.values().map(line).collect()
+}
+
+/// A lease that records a run of a job, or a call of it. It keeps nobody waiting.
+pub(crate) struct Mark<'a> {
+    name: &'a str,
+    job: &'a str,
+    period: Period,
+    is_of_run: bool,
+    holder: &'a Holder,
+}
+
+impl<'a> Mark<'a> {
+    /// Returns `None` for a lock, even if it has the name of a mark.
+    pub(crate) fn of(lock: &'a ListedLock) -> Option<Self> {
+        let (job, period, is_of_run) = Period::job_of(&lock.name)?;
+        let holder = lock.holders.iter().max_by_key(|holder| left_of(holder))?;
+        let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
+        (!is_lock).then_some(Self { name: lock.name.as_str(), job, period, is_of_run, holder })
+    }
+
+    /// A line of `ls`.
+    pub(crate) fn in_text(&self) -> String {
+        match self.is_of_run {
+            true => format!("{}  {}  marks a run of a job", names::shown(self.name), self.run()),
+            false => format!("{}  marks a call of a job", names::shown(self.name)),
+        }
+    }
+
+    /// `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
+    fn run(&self) -> String {
+        let when = self.holder.since().map(|since| format!(" {}", ago(since, now_in_millis())));
+        format!("ran on {}{}", held::who(self.holder), when.unwrap_or_default())
+    }
+
+    /// `; it is due again in 5 min`, or nothing if the mark does not tell.
+    fn next_run(&self) -> String {
+        match self.period.began(left_of(self.holder)).map(|ago| self.period.wait(ago, true)) {
+            None => String::new(),
+            Some(Duration::ZERO) => "; it is due again".to_owned(),
+            Some(wait) => format!("; it is due again in {}", in_words(wait)),
+        }
+    }
+}
+
+fn left_of(holder: &Holder) -> Duration {
+    if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO }
+}
+
+/// How long `status` searches for marks.
+const LONGEST_SCAN: Duration = Duration::from_secs(2);
