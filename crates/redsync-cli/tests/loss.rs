@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Machine, Running, SOON, is_alive};
+use crate::support::{Machine, Running, SOON, is_alive, is_stopped};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -188,7 +188,7 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
     // No server renews the lock after this.
     servers.iter().for_each(RedisServer::pause);
     let last_extension = Instant::now();
-    wait_until("the command is gone", SOON, || !is_alive(&pid));
+    wait_until("the command runs no more", SOON, || is_stopped(&pid) || !is_alive(&pid));
     let took = last_extension.elapsed();
     assert!(took < expiry, "the command lived for {took:?}; {}", running.stderr());
     let outcome = running.outcome();

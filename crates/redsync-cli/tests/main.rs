@@ -26,6 +26,7 @@ mod nesting;
 mod nodes_file;
 mod once;
 mod orphans;
+mod outlasting;
 mod providers;
 mod queue;
 mod refusals;

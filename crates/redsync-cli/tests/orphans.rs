@@ -52,7 +52,7 @@ fn the_watcher_sends_the_command_no_second_sigterm() {
     wait_until("the command gets one SIGTERM, three times in a row", 3 * SOON, || {
         let machine = Machine::new();
         let script = "trap 'echo told >> told' TERM; trap 'echo end >> told' WINCH; (trap '' TERM; exec sleep 60) & \
-                      (trap 'echo told > follower; exit' TERM; echo $$ > pid; sleep 60 & wait) & while :; do wait; done";
+                      (trap 'echo told > follower; exit' TERM; sleep 0.2; echo $$ > pid; sleep 60 & wait) & while :; do wait; done";
         let running = machine.start_sh("--expiry 1m backup", script);
         let pid = Pid::from_raw(machine.wait_for_file("pid").parse().unwrap()).unwrap();
         kill_outright(running);
@@ -114,24 +114,22 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     }
 }
 
-/// strace makes one search of /proc outlast the lock: the first or the second of each thread.
+/// strace makes the search of all processes outlast the lock. Only the watcher searches so, after redsync's death.
 #[test]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
-    let until_look = |number| format!("until [ $(grep -c openat trace) -ge {number} ]; do sleep 0.02; done");
     let cases = [
         // redsync ends the command itself.
-        (1, "--max-hold 6s", "eval \"$STEPS\"".to_owned()),
-        // It dies before the watcher's first look, and during that look.
-        (1, "", "sleep 0.5; kill -9 $PPID; eval \"$STEPS\"".to_owned()),
-        (1, "", format!("{}; kill -9 $PPID; eval \"$STEPS\"", until_look(1))),
-        // The first look has found a worker outside the group.
-        (2, "", format!("setsid sh -c \"$STEPS\" & {}; kill -9 $PPID; wait", until_look(2))),
+        (false, "--max-hold 6s", "setsid sh -c \"$STEPS\""),
+        (true, "", "sleep 0.5; kill -9 $PPID; eval \"$STEPS\""),
+        // A worker outside the group starts before redsync's death, and during the search.
+        (true, "", "setsid sh -c \"$STEPS\" & sleep 0.5; kill -9 $PPID; wait"),
+        (true, "", "sleep 0.5; kill -9 $PPID; sleep 0.5; setsid sh -c \"$STEPS\"; :"),
     ];
-    let check = |(slow, options, work): &(u8, &str, String)| {
+    let check = |(searches, options, work): &(bool, &str, &str)| {
         let server = RedisServer::start();
         let machine = Machine::with_nodes([&server]);
         let mut first = machine.shell(&format!(
-            "exec strace -f -o trace -P /proc -e trace=openat -e inject=openat:delay_enter=7s:when={slow} \
+            "exec strace -f --seccomp-bpf -o trace -P /proc -e trace=openat -e inject=openat:delay_enter=7s:when=1 \
              $redsync run --expiry 6s --timeout-factor 0.25 {options} backup -- sh -c \"trap '' TERM; $WORK\""
         ));
         first.env("STEPS", "for step in $(seq 1000); do echo $step >> steps; sleep 0.02; done");
@@ -142,7 +140,7 @@ fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
 
         assert_eq!(next.code, Some(0), "{work}: {next}");
         let first = first.outcome();
-        assert!(machine.read("trace").contains("(DELAYED)"), "{work}: {first}");
+        assert_eq!(machine.read("trace").contains("(DELAYED)"), *searches, "{work}: {first}");
     };
     std::thread::scope(|scope| cases.iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }

@@ -14,14 +14,14 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::tcgetpgrp;
 
 /// A pseudo-terminal with a shell script in its foreground.
-struct Terminal {
+pub(crate) struct Terminal {
     keyboard: File,
     screen: Arc<Mutex<String>>,
     script: Child,
 }
 
 impl Terminal {
-    fn start(machine: &Machine, script: &str) -> Self {
+    pub(crate) fn start(machine: &Machine, script: &str) -> Self {
         let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&keyboard).unwrap();
         unlockpt(&keyboard).unwrap();
@@ -52,12 +52,12 @@ impl Terminal {
         Self { keyboard, screen, script }
     }
 
-    fn screen(&self) -> String {
+    pub(crate) fn screen(&self) -> String {
         self.screen.lock().unwrap().clone()
     }
 
     #[track_caller]
-    fn wait_for(&self, text: &str) {
+    pub(crate) fn wait_for(&self, text: &str) {
         let deadline = std::time::Instant::now() + SOON;
         while !self.screen().contains(text) {
             assert!(std::time::Instant::now() < deadline, "no {text:?} in {:?}", self.screen());
@@ -75,7 +75,7 @@ impl Terminal {
         });
     }
 
-    fn press(&mut self, keys: &str) {
+    pub(crate) fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
@@ -84,7 +84,7 @@ impl Terminal {
     }
 
     #[track_caller]
-    fn exit_code(&mut self) -> Option<i32> {
+    pub(crate) fn exit_code(&mut self) -> Option<i32> {
         let mut status = None;
         wait_until("the script ends", SOON, || {
             status = self.script.try_wait().unwrap();

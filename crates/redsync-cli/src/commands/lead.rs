@@ -67,6 +67,8 @@ pub(crate) async fn lead(
             Next::End => return Ok(exit),
             Next::Campaign => {}
             Next::Pause(status) => {
+                // A signal that came during the release ends this candidate, so the note would not be true.
+                wait(Duration::ZERO, signals).await?;
                 let pause = pause.after(began.elapsed());
                 let message = format!(
                     "the command has ended ({status}), so the next candidate leads {:?}; this one campaigns \

@@ -1,18 +1,25 @@
 //! `run`: runs a command while the client holds the lock.
 
 use std::future::{Future, pending, poll_fn};
+use std::os::unix::process::ExitStatusExt;
 use std::pin::{Pin, pin};
 use std::process::ExitStatus;
+use std::sync::mpsc;
 use std::task::Poll;
+use std::thread;
+use std::time::Duration;
 
 use redsync::{Error, ErrorKind, Guards, LockName, LostSignals, NodeError};
+use rustix::process::Signal;
+use tokio::time::sleep;
 
 use crate::acquire::{Keeping, acquire, acquire_all, acquire_slots};
 use crate::cli::{OnLost, RunArgs};
 use crate::exit::Exit;
 use crate::process::child::Child;
 use crate::process::ending::{EndResult, Ending, end};
-use crate::process::job::{Action, Job};
+use crate::process::group::named;
+use crate::process::job::{Action, Cause, Job};
 use crate::process::orphans::Orphans;
 use crate::process::run_lock::{MaxHold, RunLock, cause, until_left};
 use crate::process::signals::{JobSignals, Signals};
@@ -88,8 +95,9 @@ pub(crate) async fn run_under(
             orphans.exclude(child.group.leader);
             held.watcher.watch(child.group);
             held.send_deadline();
-            let job = Job::new(child.group, job_signals, *held.report);
-            let ended = supervise(child, job, &held, signals).await;
+            let mut job = Job::new(child.tree.clone(), job_signals, *held.report);
+            let ended = supervise(child, &mut job, &held, signals).await;
+            job.finish();
             if ended.is_ok() {
                 held.watcher.dismiss(orphans);
             }
@@ -175,10 +183,10 @@ async fn lock(
     Ok((guards, watcher))
 }
 
-/// Starts the process that ends the command if redsync itself is killed, unless the command may outlive its lock.
+/// Starts the process that enforces the deadline if redsync stalls or is killed, unless the command may outlive its lock.
 pub(crate) fn watcher(args: &RunArgs, report: &Report) -> Watcher {
     match args.on_lost {
-        OnLost::Terminate => Watcher::start(report),
+        OnLost::Terminate => Watcher::start(args.acquire.expiry(), report),
         OnLost::Warn => Watcher::none(),
     }
 }
@@ -199,53 +207,80 @@ impl Ended {
     }
 }
 
-/// Waits for the command to end. Starts to end it when the lock is about to expire, unless
-/// `--on-lost warn`.
+/// Waits for the command to end, and for all of its processes if a signal ended it. Starts to end them when the lock is about to
+/// expire, unless `--on-lost warn`.
 async fn supervise(
     mut child: Child,
-    mut job: Job,
+    job: &mut Job,
     held: &RunLock<'_>,
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
     let RunLock { guards, margins, report, ends_command, .. } = *held;
+    let tree = child.tree.clone();
     let mut has_warned = false;
+    let ended =
+        |status, has_warned| if has_warned { Ended::WithoutLock(status) } else { Ended::ByItself(status) };
     let mut warn_signal = held.warn_signal;
     let mut at_risk = pin!(guards.at_risk());
     let mut ask_signal = held.ask_signal;
     let mut asked = pin!(guards.release_requested());
     // The extension that redsync starts when it continues after a stop.
     let mut extending: Pin<Box<dyn Future<Output = ()>>> = Box::pin(pending());
+    let mut waits_for_rest = false;
+    let mut rest_is_slow: Pin<Box<dyn Future<Output = ()>>> = Box::pin(pending());
     loop {
         tokio::select! {
             biased;
-            status = child.ended() => {
-                let status = status?;
-                if !held.ends_rest || child.tree.is_gone() {
-                    job.ended(status);
-                } else {
-                    let in_time = guards.is_valid();
-                    let result = end(child, job, held, signals).await?;
-                    if matches!(result, EndResult::StillRuns(_)) {
-                        return Ok(Ended::ByRedsync(Ending { in_time, max_hold: held.reached(), result }));
-                    }
+            // First, because the watcher may have stopped or killed the command.
+            () = held.watcher.overdue() => {
+                if !resume(job, held).await {
+                    break;
                 }
-                return Ok(if has_warned { Ended::WithoutLock(status) } else { Ended::ByItself(status) });
+            }
+            status = async { if waits_for_rest { child.all_gone().await } else { child.ended().await } } => {
+                let status = status?;
+                if waits_for_rest {
+                    return Ok(ended(status, has_warned));
+                }
+                let cause = job.ended(status);
+                if let Some(Cause::Terminal(signal)) = cause {
+                    signals.record(signal);
+                }
+                // A candidate that stays must not wait for ever while nobody does the leader's work.
+                if held.ends_rest && (cause.is_none() || !signals.ask_to_end()) {
+                    return end_rest(child, job, status, held, signals).await;
+                }
+                if cause.is_none() {
+                    return Ok(ended(status, has_warned));
+                }
+                // SAFETY RULE (protocol §11): a signal ends a script at once, and its worker later.
+                waits_for_rest = true;
+                rest_is_slow = Box::pin(sleep(SLOW_REST));
+                // A stopped process handles its signal only after this.
+                if !held.watcher.is_overdue() {
+                    tree.send(Signal::CONT);
+                }
             }
             signal = signals.next() => job.forward(signal),
             action = job.next() => {
                 if action == Action::Stop {
                     job.stop(until_left(guards, margins.terminate)).await;
                 }
-                // Checks the lock before the command continues, because nothing renewed it while redsync was
-                // stopped.
-                if ends_command && !is_held_still(held).await {
+                if !resume(job, held).await {
                     break;
                 }
-                job.resume();
                 if held.may_extend() {
                     // Ignores the result, because the guards record it. The extension shows early whether
                     // the lock is lost.
                     extending = Box::pin(async { drop(guards.extend().await) });
+                }
+            }
+            () = &mut rest_is_slow => {
+                rest_is_slow = Box::pin(pending());
+                let (name, rest) = (held.name, tree.living());
+                if !rest.is_empty() && !has_warned {
+                    let message = format!("lock {name:?} stays held until the rest of {} has ended", named(&rest));
+                    note_aside(report.to_people(), "still_held", message);
                 }
             }
             () = &mut at_risk, if warn_signal.is_some() => {
@@ -254,7 +289,7 @@ async fn supervise(
                 }
             }
             request = &mut asked, if ask_signal.is_some() => {
-                report.note("asked", &request.to_string());
+                note_aside(*report, "asked", request.to_string());
                 if let Some(signal) = ask_signal.take() {
                     job.notify(signal);
                 }
@@ -273,9 +308,61 @@ async fn supervise(
             }
         }
     }
+    // The command may have ended by itself while redsync stalled. SIGKILL may be the watcher's.
+    if let Some(status) = child.status().filter(|status| status.signal() != Some(Signal::KILL.as_raw()))
+        && !waits_for_rest
+    {
+        job.ended(status);
+        return end_rest(child, job, status, held, signals).await;
+    }
     let (in_time, max_hold) = (guards.is_valid(), held.reached());
     let result = end(child, job, held, signals).await?;
     Ok(Ended::ByRedsync(Ending { in_time, max_hold, result }))
+}
+
+/// Ends what a command has left that ended with `status`.
+async fn end_rest(
+    child: Child,
+    job: &mut Job,
+    status: ExitStatus,
+    held: &RunLock<'_>,
+    signals: &mut Signals,
+) -> Result<Ended, Failure> {
+    // Twice, because `is_gone` may miss a process.
+    if (0..2).all(|_| child.tree.is_gone()) {
+        return Ok(Ended::ByItself(status));
+    }
+    let in_time = held.guards.is_valid();
+    Ok(match end(child, job, held, signals).await? {
+        result @ EndResult::StillRuns(_) => {
+            Ended::ByRedsync(Ending { in_time, max_hold: held.reached(), result })
+        }
+        _ => Ended::ByItself(status),
+    })
+}
+
+/// Continues the command after redsync was stopped or stalled. Returns false if the lock does not allow that: nothing renewed it meanwhile.
+async fn resume(job: &mut Job, held: &RunLock<'_>) -> bool {
+    if held.ends_command && !is_held_still(held).await {
+        return false;
+    }
+    held.send_deadline();
+    if held.watcher.take_lapse() {
+        job.expect_thaw();
+    }
+    job.resume();
+    true
+}
+
+/// Writes a note from another thread, because a full stderr would stop the renewals and cost the command its lock.
+fn note_aside(report: Report, kind: &'static str, message: String) {
+    let (written, wait) = mpsc::channel::<()>();
+    let _ = thread::Builder::new().spawn(move || {
+        report.note(kind, &message);
+        drop(written);
+    });
+    // Keeps the order of the lines, unless stderr blocks.
+    let _ = wait.recv_timeout(NOTE_TIME);
 }
 
 /// True if the lock lasts long enough for a stopped command to continue. Extends the lock first if little
@@ -306,3 +393,9 @@ pub(crate) fn is_certain(error: &Error) -> bool {
         _ => false,
     }
 }
+
+/// redsync says what it waits for if the rest of a command takes longer than this to end.
+const SLOW_REST: Duration = Duration::from_secs(1);
+
+/// How long redsync waits for a note to be written while the command runs.
+const NOTE_TIME: Duration = Duration::from_millis(50);

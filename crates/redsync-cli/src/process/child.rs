@@ -67,7 +67,7 @@ impl Child {
         let process = start.process_group(0).spawn().map_err(|error| start_failure(command, &error))?;
         let leader = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let leader = leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
-        let group = Group { leader };
+        let group = Group::of(leader);
         Ok(Self { process, group, tree: others.with_command(group) })
     }
 
@@ -77,16 +77,21 @@ impl Child {
         status.map_err(|error| Failure::system("cannot wait for the command", &error))
     }
 
+    /// The command's status, if it has ended.
+    pub(crate) fn status(&mut self) -> Option<ExitStatus> {
+        self.process.try_wait().ok().flatten()
+    }
+
     /// Waits until the command and all processes that it started have ended. Cancel safe.
-    pub(crate) async fn all_gone(&mut self) -> Result<(), Failure> {
-        self.ended().await?;
+    pub(crate) async fn all_gone(&mut self) -> Result<ExitStatus, Failure> {
+        let status = self.ended().await?;
         let mut pause = POLL;
         let mut was_gone = false;
         loop {
             // Checks twice, because `is_gone` may miss a process.
             let is_gone = self.tree.is_gone();
             if is_gone && was_gone {
-                return Ok(());
+                return Ok(status);
             }
             was_gone = is_gone;
             sleep(pause).await;
@@ -110,5 +115,5 @@ fn get_signal_at_death(command: &mut Command) -> io::Result<()> {
 /// The interval to poll the group, because the kernel reports no event for its end.
 const POLL: Duration = Duration::from_millis(5);
 
-/// The longest interval, because each poll may read all of /proc.
+/// The longest interval. It delays the release.
 pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);

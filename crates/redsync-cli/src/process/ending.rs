@@ -13,10 +13,8 @@ use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
 use crate::process::child::{Child, MAX_POLL};
-use crate::process::freezer::Freezer;
-use crate::process::group::{named, send_to};
+use crate::process::group::named;
 use crate::process::job::Job;
-use crate::process::processes::Process;
 use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
 use crate::process::signals::Signals;
 use crate::process::tree::Tree;
@@ -28,34 +26,25 @@ use crate::report::Failure;
 /// that redsync may not signal: releasing the lock while the command runs would be worse.
 pub(crate) async fn end(
     mut child: Child,
-    mut job: Job,
+    job: &mut Job,
     held: &RunLock<'_>,
     signals: &mut Signals,
 ) -> Result<EndResult, Failure> {
     let RunLock { guards, margins, report, .. } = *held;
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
-    held.send_deadline();
+    job.stop_listening();
     // A late renewal does not move this. Otherwise a command that ignores SIGTERM would keep the lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
-    let freeze_at = || deadline.unwrap_or_else(|| SystemClock.now() + TERM_GRACE);
-    let is_in_time = || deadline.is_none_or(|deadline| SystemClock.now() < deadline);
-    let signalled = Process::ticks_now();
-    // The group does not wait for the search. Its orphans become children of redsync, so the search still finds them.
-    tree.group.send(Signal::TERM);
+    match deadline {
+        Some(deadline) => held.watcher.send_deadline(deadline),
+        None => held.watcher.shorten_deadline(SystemClock.now() + TERM_GRACE),
+    }
+    let outside = tree.send(Signal::TERM);
     // A stopped process handles SIGTERM only after SIGCONT. After the deadline, it must not run on.
-    if is_in_time() {
-        tree.group.send(Signal::CONT);
+    if deadline.is_some_and(|deadline| SystemClock.now() < deadline) {
+        tree.group.send_with(&outside, Signal::CONT);
     }
-    let _for_the_group = Freezer::at(freeze_at(), tree.group, &[]);
-    let outside = tree.outside();
-    // What the command has started since its SIGTERM is its clean-up.
-    let earlier: Vec<_> = outside.iter().copied().filter(|(_, started)| *started < signalled).collect();
-    send_to(&earlier, Signal::TERM);
-    if is_in_time() {
-        send_to(&earlier, Signal::CONT);
-    }
-    let _for_all = Freezer::at(freeze_at(), tree.group, &outside);
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
         // As long as one lock is held, waiting protects what it is for.

@@ -1,37 +1,84 @@
-//! Stops the command's processes at their deadline, by SIGSTOP from a thread of its own.
+//! Stops the command's processes at their deadline, by SIGSTOP.
 //!
-//! SAFETY RULE (protocol §11): SIGKILL has to wait for a search of /proc, because the descendants of a process lose their link when it
-//! ends. Among thousands of processes, such a search can outlast the lock.
+//! SAFETY RULE (protocol §11): SIGSTOP needs no search before it, and the watcher can undo it. SIGKILL has to wait for a search, because
+//! the descendants of a process lose their link when it ends.
 
+use std::collections::HashSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use rustix::process::Signal;
 
-use crate::process::group::Group;
-use crate::process::processes::Identity;
+use crate::process::group::send_to;
+use crate::process::processes::{Identity, Process};
+use crate::process::remains::Remains;
 
-/// Does nothing if it is dropped before the deadline.
-#[must_use]
-pub(crate) struct Freezer {
-    _cancel: mpsc::Sender<()>,
-}
+/// The processes that the watcher has stopped, besides the group.
+pub(crate) struct Frozen(Vec<Identity>);
 
-impl Freezer {
-    pub(crate) fn at(deadline: Instant, group: Group, outside: &[Identity]) -> Self {
-        let ((_cancel, cancelled), outside) = (mpsc::channel(), outside.to_vec());
-        // Without a thread, the caller's own signals still follow.
-        let _ = thread::Builder::new().spawn(move || {
-            if cancelled.recv_timeout(deadline.saturating_since(SystemClock.now()))
-                == Err(RecvTimeoutError::Timeout)
-            {
-                group.send_with(&outside, Signal::STOP);
+impl Frozen {
+    /// Stops the group and the known processes. Then looks for further ones until it finds none.
+    pub(crate) fn freeze(remains: &Remains) -> Self {
+        remains.send(&[], Signal::STOP);
+        let (mut seen, mut stopped) = (HashSet::new(), Vec::new());
+        let mut stop = |processes: Vec<Process>| {
+            let new: Vec<Identity> =
+                processes.iter().map(Process::identity).filter(|new| seen.insert(*new)).collect();
+            for process in new.iter().filter_map(Process::still) {
+                send_to(&[process.identity()], Signal::STOP);
+                // Whoever else has stopped a process decides when it continues.
+                if !process.is_stopped() {
+                    stopped.push(process.identity());
+                }
             }
-        });
-        Self { _cancel }
+            !new.is_empty()
+        };
+        stop(remains.processes());
+        for _ in 0..LOOKS {
+            if !stop(remains.look()) {
+                break;
+            }
+        }
+        Self(stopped)
+    }
+
+    /// Continues the processes. Children come first, because some parents stop when they see a stopped child.
+    pub(crate) fn thaw(mut self, remains: &Remains) {
+        self.0.reverse();
+        send_to(&self.0, Signal::CONT);
+        remains.send(&[], Signal::CONT);
     }
 }
+
+/// Runs `work`. If it lasts until the deadline, another thread freezes the command then. It calls `ask_for_look` at `look_at`.
+pub(crate) fn with_freezer(
+    deadline: Instant,
+    remains: &Remains,
+    (look_at, ask_for_look): (Instant, &(dyn Fn() + Sync)),
+    work: impl FnOnce(),
+) {
+    thread::scope(|scope| {
+        let (_cancel, cancelled) = mpsc::channel::<()>();
+        // Without a thread, the caller's own signals still follow.
+        let _ = thread::Builder::new().spawn_scoped(scope, move || {
+            let lasts_until = |moment: Instant| {
+                cancelled.recv_timeout(moment.saturating_since(SystemClock.now()))
+                    == Err(RecvTimeoutError::Timeout)
+            };
+            if lasts_until(look_at) {
+                ask_for_look();
+            }
+            if lasts_until(deadline) {
+                Frozen::freeze(remains);
+            }
+        });
+        work();
+    });
+}
+
+/// The limit for the looks of one freeze. A process that the watcher may not stop can start new ones for ever.
+const LOOKS: usize = 20;
 
 #[cfg(test)]
 mod tests {
@@ -43,20 +90,26 @@ mod tests {
     use rustix::process::Pid;
 
     use super::*;
-    use crate::process::processes::Process;
+    use crate::process::group::Group;
+    use crate::process::remains::NO_TOKEN;
 
     #[test]
     fn the_group_and_known_processes_stop_while_the_caller_is_busy() {
         let mut children =
-            [(); 2].map(|()| Command::new("sleep").arg("60").process_group(0).spawn().unwrap());
-        let [leader, outside] = children.each_ref().map(Pid::from_child);
-        let _freezer =
-            Freezer::at(SystemClock.now(), Group { leader }, &[Process::of(outside).unwrap().identity()]);
-
-        wait_until("both stop", Duration::from_secs(10), || {
-            [leader, outside].iter().all(|pid| Process::of(*pid).unwrap().state == 'T')
+            [Command::new("sh").args(["-c", "setsid sleep 60 & wait"]).process_group(0).spawn().unwrap()];
+        let remains = Remains::new(None, NO_TOKEN);
+        remains.set_group(Group::of(Pid::from_child(&children[0])));
+        wait_until("one has left the group", Duration::from_secs(10), || {
+            remains.look().iter().filter(|process| process.group == Some(process.pid)).count() == 2
         });
 
+        with_freezer(SystemClock.now(), &remains, (SystemClock.now(), &|| {}), || {
+            wait_until("both stop", Duration::from_secs(10), || {
+                remains.processes().iter().all(|process| Process::of(process.pid).unwrap().is_stopped())
+            });
+        });
+
+        remains.send(&remains.processes(), Signal::KILL);
         for child in &mut children {
             child.kill().unwrap();
             child.wait().unwrap();

@@ -14,13 +14,26 @@ use crate::process::processes::{Identity, Process};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Group {
     pub(crate) leader: Pid,
+    /// When the leader started, if /proc shows it.
+    started: Option<u64>,
 }
 
 impl Group {
+    pub(crate) fn of(leader: Pid) -> Self {
+        Self { leader, started: Process::of(leader).map(|leader| leader.started) }
+    }
+
+    /// True if the group has ended, and another process has got its number. Processes outside the group may outlive it by hours.
+    pub(crate) fn is_replaced(self) -> bool {
+        self.started.is_some_and(|started| Process::of(self.leader).is_some_and(|now| now.started != started))
+    }
+
     /// Sends a signal to all members that redsync may signal.
     pub(crate) fn send(self, signal: Signal) {
-        // Fails if the group is empty, or if redsync may signal no member: see `out_of_reach`.
-        let _ = kill_process_group(self.leader, signal);
+        // Fails if the group is empty, or if redsync may signal no member: see `Tree::out_of_reach`.
+        if !self.is_replaced() {
+            let _ = kill_process_group(self.leader, signal);
+        }
     }
 
     /// Sends a signal to the members, and to processes `outside` that a search has found.
@@ -35,13 +48,6 @@ impl Group {
         self.send_with(outside, Signal::CONT);
     }
 
-    /// Sends a signal to all members but the leader.
-    pub(crate) fn send_to_followers(self, signal: Signal) {
-        for member in self.members().filter(|member| member.pid != self.leader) {
-            let _ = kill_process(member.pid, signal);
-        }
-    }
-
     /// True if the group has no process and no zombie.
     ///
     /// EPERM means that redsync may not signal the remaining members.
@@ -49,35 +55,9 @@ impl Group {
         test_kill_process_group(self.leader) == Err(Errno::SRCH)
     }
 
-    /// The members that run, without zombies.
-    pub(crate) fn living(self) -> Vec<Pid> {
-        self.or_leader(self.members().map(|member| member.pid).collect(), |tested| tested != Err(Errno::SRCH))
-    }
-
-    /// The running members that redsync may not signal.
-    pub(crate) fn out_of_reach(self) -> Vec<Pid> {
-        let pids = self.members().map(|member| member.pid).filter(|pid| is_forbidden(*pid)).collect();
-        self.or_leader(pids, |tested| tested == Err(Errno::PERM))
-    }
-
-    /// The members that a stop signal did not stop, because redsync may not signal them.
-    pub(crate) fn not_stopped(self) -> Vec<Pid> {
-        let running = self.members().filter(|member| !matches!(member.state, 'T' | 't'));
-        running.map(|member| member.pid).filter(|pid| is_forbidden(*pid)).collect()
-    }
-
-    /// Asks the kernel about the whole group if /proc shows no members: it may be missing, or hide other
-    /// users' processes. The leader then stands for the group.
-    fn or_leader(self, pids: Vec<Pid>, is_match: impl Fn(Result<(), Errno>) -> bool) -> Vec<Pid> {
-        if pids.is_empty() && !Process::are_all_shown() && is_match(test_kill_process_group(self.leader)) {
-            vec![self.leader]
-        } else {
-            pids
-        }
-    }
-
-    fn members(self) -> impl Iterator<Item = Process> {
-        Process::all().filter(move |process| process.group == Some(self.leader) && !process.is_zombie())
+    /// True if the group has members, and redsync may signal none of them.
+    pub(crate) fn is_forbidden(self) -> bool {
+        test_kill_process_group(self.leader) == Err(Errno::PERM)
     }
 }
 

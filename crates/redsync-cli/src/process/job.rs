@@ -8,20 +8,34 @@ use std::time::Duration;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, getpgrp, getpid, kill_process, kill_process_group, waitid,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::process::group::{Group, named};
-use crate::process::signals::{JobSignal, JobSignals};
+use crate::process::group::{Group, named, send_to};
+use crate::process::listener::{Listener, OF_TERMINAL};
+use crate::process::signals::{JobSignal, JobSignals, SignalSet};
 use crate::process::terminal::Terminal;
+use crate::process::tree::Tree;
 use crate::report::Report;
 
 /// The command and redsync as one job.
 pub(crate) struct Job {
     command: Group,
+    tree: Tree,
     signals: JobSignals,
     terminal: Option<Terminal>,
-    /// The last signal that redsync forwarded to the command.
-    forwarded: Option<Signal>,
+    listener: Option<Listener>,
+    /// When the listener starts. A short command does not pay for it.
+    listens_from: Option<Instant>,
+    /// The signals of [`ENDING`] that redsync has forwarded to the command.
+    forwarded: Vec<Signal>,
+    /// The last signal that the terminal has sent to the command.
+    heard: Option<Signal>,
+    /// The key that ended the command, until redsync passes it on to its own group.
+    key: Option<Signal>,
+    /// Until then, a SIGSTOP of the command is taken for the watcher's, which the watcher undoes.
+    thaws_until: Option<Instant>,
+    /// True if only processes are left that the command started.
+    has_ended: bool,
     report: Report,
 }
 
@@ -34,17 +48,50 @@ pub(crate) enum Action {
     Continue,
 }
 
+/// What ended a command that did not end by itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cause {
+    /// A key or a hang-up, which redsync itself did not get.
+    Terminal(Signal),
+    /// A signal from redsync or another process.
+    Signal,
+}
+
 impl Job {
     /// Creates the job of a command that has just started, and gives it the terminal if it needs one.
-    pub(crate) fn new(command: Group, signals: JobSignals, report: Report) -> Self {
-        Self { command, signals, terminal: Terminal::open(command.leader), forwarded: None, report }
+    pub(crate) fn new(tree: Tree, signals: JobSignals, report: Report) -> Self {
+        let (command, terminal) = (tree.group, Terminal::open(tree.group.leader));
+        let listens_from = terminal.as_ref().map(|_| Instant::now() + SHORT_COMMAND);
+        Self {
+            command,
+            tree,
+            signals,
+            terminal,
+            listener: None,
+            listens_from,
+            forwarded: Vec::new(),
+            heard: None,
+            key: None,
+            thaws_until: None,
+            has_ended: false,
+            report,
+        }
     }
 
-    /// Forwards a signal to the command. Warns about processes that redsync may not signal.
+    /// Forwards a signal to the command's group, or to all of its processes if the signal asks them to end. Warns about processes that
+    /// redsync may not signal.
     pub(crate) fn forward(&mut self, signal: Signal) {
-        let out_of_reach = self.command.out_of_reach();
-        self.command.send(signal);
-        self.forwarded = Some(signal);
+        let out_of_reach = self.tree.out_of_reach();
+        if ENDING.contains(&signal) {
+            self.tree.send(signal);
+            // It must not take this signal for the terminal's.
+            self.replace_listener();
+            if !self.forwarded.contains(&signal) {
+                self.forwarded.push(signal);
+            }
+        } else {
+            self.command.send(signal);
+        }
         if !out_of_reach.is_empty() {
             let (name, command) = (name(signal), named(&out_of_reach));
             let message = format!("cannot forward {name} to {command}: no permission to signal it");
@@ -58,6 +105,7 @@ impl Job {
             // It may end a shell. What the shell has started would then run on after the release.
             true => self.forward(signal),
             // Only to the command itself: the programs that it started may not know this signal, and end.
+            false if self.has_ended => {}
             false => _ = kill_process(self.command.leader, signal),
         }
     }
@@ -66,23 +114,39 @@ impl Job {
     pub(crate) async fn next(&mut self) -> Action {
         loop {
             // Only at a terminal does a shell wait for the job to stop.
-            if let (Some(terminal), State::Stopped(by)) = (&mut self.terminal, state(self.command.leader)) {
+            if let (Some(terminal), State::Stopped(by)) = (&mut self.terminal, state(self.command.leader))
+                && !(by == Signal::STOP && self.thaws_until.is_some_and(|until| Instant::now() < until))
+            {
                 let needs_terminal = [Signal::TTIN, Signal::TTOU].contains(&by);
                 if !(needs_terminal && terminal.lend()) {
                     return Action::Stop;
                 }
                 self.command.send(Signal::CONT);
             }
-            match self.signals.next().await {
+            let signal = tokio::select! {
+                biased;
+                signal = self.signals.next() => signal,
+                () = sleep_until(self.listens_from.unwrap_or_else(Instant::now)), if self.listens_from.is_some() => {
+                    (self.listener, self.listens_from) = (Listener::start(self.command), None);
+                    continue;
+                }
+            };
+            match signal {
                 JobSignal::StopRequested => return Action::Stop,
                 JobSignal::Continued => return Action::Continue,
-                JobSignal::CommandChanged => {}
+                JobSignal::CommandChanged => {
+                    if self.relay() {
+                        self.replace_listener();
+                    }
+                }
             }
         }
     }
 
     /// Stops the command and then redsync itself. Returns when redsync continues; the command is still
     /// stopped. The command gets 100 ms to tidy up first, unless `patience` completes earlier.
+    ///
+    /// Processes outside the group go on, as under a shell. The watcher stops them at the deadline.
     pub(crate) async fn stop(&mut self, patience: impl Future<Output = ()>) {
         let has_stopped_by_itself = matches!(state(self.command.leader), State::Stopped(_));
         if !has_stopped_by_itself {
@@ -96,14 +160,14 @@ impl Job {
         }
         // Processes that catch or ignore TSTP would run on without the lock.
         self.command.send(Signal::STOP);
-        if state(self.command.leader) == State::Ended {
+        if state(self.command.leader) == State::Ended && !self.has_ended {
             return;
         }
-        let mut not_stopped = self.command.not_stopped();
+        let mut not_stopped = self.tree.unstoppable();
         if !not_stopped.is_empty() && has_stopped_by_itself {
             // The terminal stops these processes too, but not at once.
             sleep(TIDY_TIME).await;
-            not_stopped = self.command.not_stopped();
+            not_stopped = self.tree.unstoppable();
         }
         if !not_stopped.is_empty() {
             // If redsync stopped, this process would run on without a renewal. The caller continues the
@@ -135,23 +199,65 @@ impl Job {
 
     /// Continues the command, and gives it the terminal back if it had it.
     pub(crate) fn resume(&mut self) {
-        if let Some(terminal) = &mut self.terminal {
+        if let Some(terminal) = self.terminal.as_mut().filter(|_| !self.has_ended) {
             terminal.lend_again();
         }
         self.command.send(Signal::CONT);
     }
 
-    /// Takes the terminal back after the command has ended.
-    pub(crate) fn ended(self, status: ExitStatus) {
-        let Some(terminal) = &self.terminal else { return };
-        let key = status
-            .signal()
-            .and_then(|signal| [Signal::INT, Signal::QUIT].into_iter().find(|key| key.as_raw() == signal));
-        let Some(key) = key.filter(|key| self.forwarded != Some(*key)) else { return };
-        if terminal.take_back() {
-            // The key that ended the command is meant for the whole job. Without this, a script in redsync's
-            // group would run on.
+    /// Call this if the watcher may have stopped the command, and has a new deadline.
+    pub(crate) fn expect_thaw(&mut self) {
+        self.thaws_until = Some(Instant::now() + THAW_TIME);
+    }
+
+    /// Ends the listener, which would count as a process of the command.
+    pub(crate) fn stop_listening(&mut self) {
+        (self.listener, self.listens_from) = (None, None);
+    }
+
+    /// Takes the terminal back after the command has ended. Returns `None` if it ended by itself.
+    pub(crate) fn ended(&mut self, status: ExitStatus) -> Option<Cause> {
+        let fatal = status.signal().and_then(Signal::from_named_raw);
+        self.relay();
+        self.stop_listening();
+        self.has_ended = true;
+        let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
+        let is_new = |signal: &Signal| OF_TERMINAL.contains(signal) && !self.forwarded.contains(signal);
+        self.key = fatal.filter(|key| had_terminal && is_new(key) && *key != Signal::HUP);
+        if let (Some(key), None) = (self.key, self.heard) {
+            // The key came before the listener.
+            send_to(&self.tree.outside(), key);
+        }
+        if let Some(signal) = self.key.or(self.heard) {
+            return Some(Cause::Terminal(signal));
+        }
+        let is_killed = fatal.is_some_and(|signal| signal == Signal::KILL || ENDING.contains(&signal));
+        (is_killed || !self.forwarded.is_empty()).then_some(Cause::Signal)
+    }
+
+    /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group would run on.
+    pub(crate) fn finish(self) {
+        if let Some(key) = self.key {
             let _ = kill_process_group(getpgrp(), key);
+        }
+    }
+
+    /// Passes a signal of the terminal on to the processes outside the group. Returns false if there was none.
+    fn relay(&mut self) -> bool {
+        let Some(signal) = self.listener.as_ref().and_then(Listener::heard) else { return false };
+        // A shell with job control ignores TTOU. A key at its prompt is not meant for its background jobs.
+        if signal == Signal::HUP
+            || !SignalSet::of(self.command.leader.as_raw_nonzero(), "SigIgn").contains(Signal::TTOU)
+        {
+            send_to(&self.tree.outside(), signal);
+            self.heard = Some(signal);
+        }
+        true
+    }
+
+    fn replace_listener(&mut self) {
+        if self.listener.is_some() {
+            self.listener = Listener::start(self.command);
         }
     }
 
@@ -200,6 +306,12 @@ fn state(child: Pid) -> State {
 
 /// Signals that ask a whole job to end.
 const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP];
+
+/// A command that ends within this time gets no listener.
+const SHORT_COMMAND: Duration = Duration::from_millis(50);
+
+/// How long the watcher may take to read a new deadline.
+const THAW_TIME: Duration = Duration::from_secs(1);
 
 /// How long a command may take to stop by itself. An editor restores the screen first.
 const TIDY_TIME: Duration = Duration::from_millis(100);

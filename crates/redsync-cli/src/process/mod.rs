@@ -6,6 +6,7 @@ pub(crate) mod environment;
 pub(crate) mod freezer;
 pub(crate) mod group;
 pub(crate) mod job;
+pub(crate) mod listener;
 pub(crate) mod nesting;
 pub(crate) mod orphans;
 pub(crate) mod processes;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-use redsync::clock::{Clock, SystemClock};
+use redsync::clock::Instant;
 use rustix::param::clock_ticks_per_second;
 use rustix::process::{Pid, getpid};
 
@@ -52,6 +52,37 @@ impl Process {
         }
     }
 
+    /// The children of all threads of a process, with zombies.
+    pub(crate) fn children_of(parent: Pid) -> Vec<Self> {
+        match are_children_listed() {
+            true => listed_children(parent),
+            false => Self::all().filter(|process| process.parent == Some(parent)).collect(),
+        }
+    }
+
+    /// The running processes among the roots and their descendants, parents first.
+    ///
+    /// Follows the kernel's lists of children, so the time does not depend on the other processes of the machine.
+    pub(crate) fn families(roots: impl Fn() -> Vec<Self>) -> Vec<Self> {
+        let mut found = Vec::new();
+        if are_children_listed() {
+            let (mut seen, mut next) = (HashSet::new(), 0);
+            // Twice, because a process whose parent ends meanwhile moves to a list that was read already.
+            for _ in 0..2 {
+                found.extend(roots().into_iter().filter(|root| seen.insert(root.pid)));
+                while let Some(parent) = found.get(next).map(|parent| parent.pid) {
+                    found.extend(listed_children(parent).into_iter().filter(|child| seen.insert(child.pid)));
+                    next += 1;
+                }
+            }
+        } else {
+            let (all, roots) = (Self::all().collect::<Vec<_>>(), roots());
+            found = Self::below(&all, |process| roots.iter().any(|root| root.pid == process.pid));
+        }
+        found.retain(|process| !process.is_zombie());
+        found
+    }
+
     /// `None` if the process does not exist or is not visible.
     pub(crate) fn of(pid: Pid) -> Option<Self> {
         let mut stat = [0; LONGEST_STAT];
@@ -81,9 +112,14 @@ impl Process {
         (self.pid, self.started)
     }
 
-    /// The value of [`started`](Self::started) for a process that starts now.
-    pub(crate) fn ticks_now() -> u64 {
-        SystemClock.now().as_nanos() / (1_000_000_000 / clock_ticks_per_second())
+    /// The value of [`started`](Self::started) for a process that starts at `moment`.
+    pub(crate) fn ticks_at(moment: Instant) -> u64 {
+        moment.as_nanos() / (1_000_000_000 / clock_ticks_per_second())
+    }
+
+    /// True if a signal or a debugger has stopped the process.
+    pub(crate) const fn is_stopped(&self) -> bool {
+        matches!(self.state, 'T' | 't')
     }
 
     /// True if /proc shows any process.
@@ -121,6 +157,19 @@ impl Process {
 
 /// The kernel returns the whole line to one call that has room for it. `fs::read` would need ten, for each process of the machine.
 const LONGEST_STAT: usize = 2048;
+
+fn listed_children(parent: Pid) -> Vec<Process> {
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())).into_iter().flatten().flatten();
+    let lists: Vec<String> =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    let pids = lists.iter().flat_map(|list| list.split_ascii_whitespace());
+    pids.filter_map(|pid| Process::of(Pid::from_raw(pid.parse().ok()?)?)).collect()
+}
+
+fn are_children_listed() -> bool {
+    shows_this_process() && fs::exists("/proc/thread-self/children").unwrap_or(false)
+}
 
 fn shows_this_process() -> bool {
     let own = getpid().as_raw_nonzero().to_string();

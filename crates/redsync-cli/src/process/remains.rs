@@ -1,4 +1,4 @@
-//! Processes that a killed redsync leaves behind outside the command's group.
+//! The command's processes, as the watcher finds them.
 //!
 //! While redsync runs, all processes of the command are its descendants. After its death, orphans belong to
 //! init, among many others. The watcher recognises a process of the command by any of three signs:
@@ -10,11 +10,13 @@
 //! The watcher misses an orphan that started with an empty environment (`su -`, `env -i`) after the last
 //! look.
 
+use std::collections::HashSet;
 use std::fs;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, Signal, getpid};
 
-use crate::process::group::Group;
+use crate::process::group::{Group, send_to};
 use crate::process::processes::{Identity, Process};
 
 /// The digits that a token of `run` begins with. They tell it from all others.
@@ -23,44 +25,96 @@ pub(crate) type RandomDigits = [u8; 40];
 /// Stands for a token without these digits.
 pub(crate) const NO_TOKEN: RandomDigits = [0; 40];
 
-/// What the watcher knows about processes outside the command's group.
+/// What the watcher knows about the command's processes. Its threads share it, and none locks it during a search.
 #[derive(Debug)]
 pub(crate) struct Remains {
     redsync: Option<Pid>,
     token: RandomDigits,
-    pub(crate) known: Vec<Identity>,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// `None` until redsync has named it.
+    group: Option<Group>,
+    /// Parents first.
+    processes: Vec<Process>,
 }
 
 impl Remains {
-    pub(crate) const fn new(redsync: Option<Pid>, token: RandomDigits) -> Self {
-        Self { redsync, token, known: Vec::new() }
+    pub(crate) fn new(redsync: Option<Pid>, token: RandomDigits) -> Self {
+        Self { redsync, token, known: Mutex::default() }
     }
 
-    /// Records the present descendants of redsync.
-    pub(crate) fn look(&mut self, command: Group) {
-        let all: Vec<Process> = Process::all().collect();
-        // Older children do not belong to the command: the watcher, and children of a program that became
-        // redsync by exec(2).
-        let Some(leader) = all.iter().find(|process| process.pid == command.leader) else { return };
-        let is_inherited = |process: &Process| process.parent == self.redsync && is_later(process, leader);
-        // What it knows stays, because redsync may have died since it asked for this look.
-        self.known = outside(command, &all, |process| {
-            self.known.contains(&process.identity()) || self.redsync.is_some() && is_inherited(process)
-        });
+    pub(crate) fn group(&self) -> Option<Group> {
+        self.known().group
     }
 
-    /// Finds the remaining processes after redsync's death.
-    pub(crate) fn find(&mut self, command: Group) -> &[Identity] {
-        let all: Vec<Process> = Process::all().collect();
-        self.known = outside(command, &all, |process| {
-            self.known.contains(&process.identity()) || has_in_environment(process.pid, &self.token)
+    pub(crate) fn set_group(&self, group: Group) {
+        self.known().group = Some(group);
+    }
+
+    /// The processes that the searches have found. Some may have ended.
+    pub(crate) fn processes(&self) -> Vec<Process> {
+        self.known().processes.clone()
+    }
+
+    /// Finds the descendants of redsync, of the command and of known processes. Reads nothing about other processes.
+    pub(crate) fn look(&self) -> Vec<Process> {
+        let (own, group, known) =
+            (Process::of(getpid()), self.group().filter(|group| !group.is_replaced()), self.processes());
+        self.record(Process::families(|| {
+            // After its death, another process may get redsync's pid.
+            let redsync = self.redsync.filter(|redsync| rustix::process::getppid() == Some(*redsync));
+            let mut roots = redsync.map(Process::children_of).unwrap_or_default();
+            // Older children are those of a program that became redsync by exec(2).
+            roots.retain(|child| own.is_some_and(|own| is_later(child, &own)));
+            roots.extend(group.and_then(|group| Process::of(group.leader)));
+            roots.extend(known.iter().filter_map(|process| Process::still(&process.identity())));
+            roots
+        }))
+    }
+
+    /// Searches all processes of the machine, after redsync's death. That can outlast the lock.
+    pub(crate) fn find(&self) -> Vec<Process> {
+        let known: Vec<Identity> = self.look().iter().map(Process::identity).collect();
+        let (group, all) =
+            (self.group().filter(|group| !group.is_replaced()), Process::all().collect::<Vec<_>>());
+        let mut found = Process::below(&all, |process| {
+            group.is_some_and(|group| process.group == Some(group.leader))
+                || known.contains(&process.identity())
+                || has_in_environment(process.pid, &self.token)
         });
-        &self.known
+        found.retain(|process| !process.is_zombie());
+        self.record(found)
+    }
+
+    /// Sends a signal to the group, and to those of `processes` that are outside it.
+    pub(crate) fn send(&self, processes: &[Process], signal: Signal) {
+        let group = self.group();
+        group.inspect(|group| group.send(signal));
+        let outside =
+            processes.iter().filter(|process| group.is_none_or(|group| process.group != Some(group.leader)));
+        send_to(&outside.map(Process::identity).collect::<Vec<_>>(), signal);
     }
 
     /// True if all processes that were found have ended.
     pub(crate) fn are_gone(&self) -> bool {
-        self.known.iter().find_map(Process::still).is_none()
+        self.processes().iter().all(|process| Process::still(&process.identity()).is_none())
+    }
+
+    /// Keeps what another thread has found meanwhile.
+    fn record(&self, mut found: Vec<Process>) -> Vec<Process> {
+        found.retain(|process| process.pid != getpid());
+        let pids: HashSet<Pid> = found.iter().map(|process| process.pid).collect();
+        let others = self.processes().into_iter().filter(|process| !pids.contains(&process.pid));
+        found.extend(others.filter_map(|process| Process::still(&process.identity())));
+        self.known().processes.clone_from(&found);
+        found
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -69,14 +123,6 @@ impl Remains {
 fn is_later(process: &Process, other: &Process) -> bool {
     let start = |process: &Process| (process.started, process.pid.as_raw_nonzero());
     start(process) > start(other)
-}
-
-/// The running descendants of the group and of the roots, without the group's members and this process.
-fn outside(command: Group, all: &[Process], is_root: impl Fn(&Process) -> bool) -> Vec<Identity> {
-    let is_member = |process: &Process| process.group == Some(command.leader);
-    let found = Process::below(all, |process| is_member(process) || is_root(process));
-    let left = found.iter().filter(|process| !is_member(process) && !process.is_zombie());
-    left.filter(|process| process.pid != getpid()).map(Process::identity).collect()
 }
 
 fn has_in_environment(pid: Pid, token: &RandomDigits) -> bool {
@@ -111,12 +157,13 @@ mod tests {
         let mut children =
             [(); 2].map(|()| Command::new("sleep").arg("60").process_group(0).spawn().unwrap());
         let [leader, orphan] = children.each_ref().map(Pid::from_child);
-        let mut remains = Remains::new(None, NO_TOKEN);
-        remains.known.push(Process::of(orphan).unwrap().identity());
+        let remains = Remains::new(None, NO_TOKEN);
+        remains.set_group(Group::of(leader));
+        remains.record(vec![Process::of(orphan).unwrap()]);
 
-        remains.look(Group { leader });
+        let found = remains.look();
 
-        let is_forgotten = remains.are_gone();
+        let is_forgotten = !found.iter().any(|process| process.pid == orphan);
         for child in &mut children {
             child.kill().unwrap();
             child.wait().unwrap();

@@ -62,7 +62,7 @@ impl<'a> RunLock<'a> {
         is_told
     }
 
-    /// Tells the watcher when it must have killed the command, should redsync itself be killed.
+    /// Tells the watcher from when on no process of the command may run.
     pub(crate) fn send_deadline(&self) {
         self.watcher.send_deadline(self.guards.valid_until() - self.margins.kill);
     }
@@ -70,7 +70,10 @@ impl<'a> RunLock<'a> {
     /// Tells the watcher the new time after each renewal. Never returns.
     pub(crate) async fn update_watcher(&self) -> Infallible {
         loop {
-            self.send_deadline();
+            // With less time, `ending` sets the last deadline.
+            if self.guards.remaining() > self.margins.terminate {
+                self.send_deadline();
+            }
             // `until_left` checks at the same interval.
             SystemClock.sleep_until(SystemClock.now() + self.margins.terminate / 2).await;
         }

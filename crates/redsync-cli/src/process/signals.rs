@@ -1,5 +1,6 @@
 //! Signals as events.
 
+use std::fmt::Display;
 use std::fs;
 use std::future::{Future, pending, poll_fn};
 use std::sync::LazyLock;
@@ -46,8 +47,13 @@ impl Signals {
             Poll::Pending
         })
         .await;
-        self.ask_to_end |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
+        self.record(signal);
         signal
+    }
+
+    /// Records a signal that was meant for the whole job, even if only the command got it.
+    pub(crate) fn record(&mut self, signal: Signal) {
+        self.ask_to_end |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
     }
 
     /// True if one of the signals so far asked redsync to end. Others, such as HUP, may be for the command alone.
@@ -153,21 +159,23 @@ fn stream(signal: Signal) -> Result<unix::Signal, Failure> {
 }
 
 /// A set of signals in the kernel's format: bit S - 1 stands for signal S.
-struct SignalSet(u64);
+pub(crate) struct SignalSet(u64);
 
 impl SignalSet {
-    fn contains(&self, signal: Signal) -> bool {
+    /// Reads a `field` of proc_pid_status(5). Empty if there is no such file.
+    pub(crate) fn of(process: impl Display, field: &str) -> Self {
+        let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+        let mask = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        Self(mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0))
+    }
+
+    pub(crate) fn contains(&self, signal: Signal) -> bool {
         self.0 >> (signal.as_raw() - 1) & 1 == 1
     }
 }
 
-/// The signals that this process ignored at the first call, from `SigIgn` in proc_pid_status(5). Empty if there is no such
-/// file.
+/// The signals that this process ignored at the first call.
 fn ignored() -> &'static SignalSet {
-    static IGNORED: LazyLock<SignalSet> = LazyLock::new(|| {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        SignalSet(mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0))
-    });
+    static IGNORED: LazyLock<SignalSet> = LazyLock::new(|| SignalSet::of("self", "SigIgn"));
     &IGNORED
 }

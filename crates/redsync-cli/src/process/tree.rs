@@ -5,7 +5,7 @@
 //! becomes a child of redsync. So all these processes are descendants of redsync. On other systems, or
 //! without /proc, redsync only knows the group.
 
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, Signal};
 
 use crate::process::group::{Group, is_forbidden};
 use crate::process::processes::{Identity, Process};
@@ -20,15 +20,20 @@ pub(crate) struct Tree {
 /// Children of redsync that the command did not start: the watcher, and children of a program that became
 /// redsync by exec(2).
 #[derive(Clone, Debug)]
-pub(crate) struct Others(Vec<Identity>);
+pub(crate) struct Others {
+    children: Vec<Identity>,
+    /// False if redsync misses processes that have lost their parent.
+    is_subreaper: bool,
+}
 
 impl Others {
     /// Makes redsync a subreaper, and records its present children. Call this before the command starts.
     pub(crate) fn before_command() -> Self {
-        // If this fails, redsync misses processes that left the group and lost their parent.
         #[cfg(target_os = "linux")]
-        let _ = rustix::process::set_child_subreaper(Some(getpid()));
-        Self(Process::own_children().iter().map(Process::identity).collect())
+        let is_subreaper = rustix::process::set_child_subreaper(Some(rustix::process::getpid())).is_ok();
+        #[cfg(not(target_os = "linux"))]
+        let is_subreaper = false;
+        Self { children: Process::own_children().iter().map(Process::identity).collect(), is_subreaper }
     }
 
     pub(crate) const fn with_command(self, group: Group) -> Tree {
@@ -37,45 +42,67 @@ impl Others {
 }
 
 impl Tree {
+    /// Sends a signal to all processes that redsync may signal. Returns those outside the group.
+    pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
+        // Searches first, because what a process starts after the signal is its clean-up.
+        let outside = self.outside();
+        self.group.send_with(&outside, signal);
+        outside
+    }
+
     /// Sends SIGKILL to all processes that redsync may signal, among them those that it has `known` outside the group.
     pub(crate) fn kill(&self, known: &[Identity]) {
-        // Searches first, because the descendants of a group member lose their link when it ends.
         self.group.kill_with(&[known, &self.outside()].concat());
     }
 
-    /// True if no process is left.
+    /// True if no process is left. Zombies do not count.
     ///
     /// A process whose parent ends during the search may be missed. Ask twice to be sure.
     pub(crate) fn is_gone(&self) -> bool {
-        // Ignores zombies, because the process that inherits them may never reap them.
-        (self.group.is_empty() || self.group.living().is_empty()) && self.outside().is_empty()
+        self.roots().iter().all(Process::is_zombie) && (self.group.is_empty() || self.is_all_shown())
     }
 
     /// All running processes, without zombies.
     pub(crate) fn living(&self) -> Vec<Pid> {
-        let outside = self.outside();
-        self.group.living().into_iter().chain(outside.iter().map(|(pid, _)| *pid)).collect()
+        self.or_leader(self.processes().map(|process| process.pid).collect(), !self.group.is_empty())
     }
 
     /// The running processes that redsync may not signal.
     pub(crate) fn out_of_reach(&self) -> Vec<Pid> {
-        let outside = self.outside().into_iter().map(|(pid, _)| pid).filter(|pid| is_forbidden(*pid));
-        self.group.out_of_reach().into_iter().chain(outside).collect()
+        let pids = self.processes().map(|process| process.pid).filter(|pid| is_forbidden(*pid));
+        self.or_leader(pids.collect(), self.group.is_forbidden())
+    }
+
+    /// The processes that are not stopped, and that neither redsync nor its watcher may stop.
+    pub(crate) fn unstoppable(&self) -> Vec<Pid> {
+        let running = self.processes().filter(|process| !process.is_stopped());
+        running.map(|process| process.pid).filter(|pid| is_forbidden(*pid)).collect()
     }
 
     /// The running processes outside the group.
     pub(crate) fn outside(&self) -> Vec<Identity> {
-        let all: Vec<Process> = Process::all().collect();
-        let is_root = |process: &Process| {
-            process.group == Some(self.group.leader)
-                || (is_own_child(process) && !self.others.0.contains(&process.identity()))
-        };
-        let mut found = Process::below(&all, is_root);
-        found.retain(|process| process.group != Some(self.group.leader) && !process.is_zombie());
-        found.iter().map(Process::identity).collect()
+        let outside = self.processes().filter(|process| process.group != Some(self.group.leader));
+        outside.map(|process| process.identity()).collect()
     }
-}
 
-fn is_own_child(process: &Process) -> bool {
-    process.parent == Some(getpid())
+    fn processes(&self) -> impl Iterator<Item = Process> {
+        Process::families(|| self.roots()).into_iter()
+    }
+
+    /// The command, and the orphans that redsync has inherited from it.
+    fn roots(&self) -> Vec<Process> {
+        let mut children = Process::own_children();
+        children.retain(|child| !self.others.children.contains(&child.identity()));
+        children
+    }
+
+    /// Lets the leader stand for a group that `is_match`, if the search may have missed its members.
+    fn or_leader(&self, pids: Vec<Pid>, is_match: bool) -> Vec<Pid> {
+        if pids.is_empty() && is_match && !self.is_all_shown() { vec![self.group.leader] } else { pids }
+    }
+
+    /// False if /proc is missing or hides other users' processes, or if orphans go elsewhere.
+    fn is_all_shown(&self) -> bool {
+        self.others.is_subreaper && Process::are_all_shown()
+    }
 }

@@ -1,20 +1,26 @@
-//! The watcher: a process that ends the command's processes after redsync was killed by SIGKILL.
+//! The watcher: a process that lets no process of the command run after the deadline, whatever happens to redsync.
 //!
-//! When redsync dies, the kernel signals only the command itself (`child`), not the processes that it started.
-//! So `run` starts this program a second time, before the command. The watcher reads from a pipe. redsync
-//! writes the lock's token and the first deadline, then the command's group, and after each renewal the deadline by which all processes must have
-//! ended.
+//! `run` starts this program a second time, before the command. The watcher reads from a pipe. redsync writes the lock's token and
+//! the first deadline, then the command's group, and a new deadline after each renewal.
 //!
-//! When redsync dies, the kernel closes the pipe. The watcher then sends SIGTERM, and SIGKILL at the
-//! deadline. `remains` finds processes outside the command's group.
+//! If a deadline passes, redsync is stopped or stalls. The watcher then stops the command's processes (`freezer`). It continues them if
+//! a later deadline arrives, and kills them when none can arrive any more.
+//!
+//! If redsync dies, the kernel closes the pipe, and signals only the command itself (`child`). The watcher then sends SIGTERM to the
+//! other processes (`remains`), and SIGKILL at the deadline.
 
 use std::cell::Cell;
 use std::env;
+use std::fs::File;
+use std::future::poll_fn;
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::task::Poll;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -22,13 +28,16 @@ use nix::sys::signal::{self, SigSet};
 use redsync::Token;
 use redsync::clock::{Clock, Instant, SystemClock};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::exit::Exit;
-use crate::process::freezer::Freezer;
+use crate::process::freezer::{Frozen, with_freezer};
 use crate::process::group::{Group, send_to};
+use crate::process::listener;
 use crate::process::orphans::Orphans;
+use crate::process::processes::Process;
 use crate::process::remains::{NO_TOKEN, Remains, has_other_rights};
+use crate::process::signals::SignalSet;
 use crate::report::Report;
 
 /// redsync's end of the pipe. Dropping it without [`dismiss`](Self::dismiss) makes the watcher end the
@@ -38,6 +47,10 @@ pub(crate) struct Watcher {
     /// True if a command may have started.
     expects_command: Cell<bool>,
     last_deadline: Cell<Option<Instant>>,
+    /// True if a deadline passed before the next one was sent, until [`take_lapse`](Self::take_lapse).
+    has_lapsed: Cell<bool>,
+    /// The same, for good.
+    has_ever_lapsed: Cell<bool>,
 }
 
 impl Watcher {
@@ -45,32 +58,43 @@ impl Watcher {
     ///
     /// Call this before the command starts. Until [`watch`](Self::watch), the watcher does not know the
     /// command.
-    pub(crate) fn start(report: &Report) -> Self {
+    pub(crate) fn start(expiry: Duration, report: &Report) -> Self {
         if !cfg!(target_os = "linux") {
             return Self::none();
         }
         let started = this_program().ok_or_else(|| io::ErrorKind::NotFound.into());
-        let process = started.and_then(|program| Self::spawn(&program));
+        let process = started.and_then(|program| Self::spawn(&program, expiry));
         if let Err(error) = &process {
             let message = format!(
-                "cannot start the watcher ({error}): if redsync is killed by SIGKILL, processes of the command may run on"
+                "cannot start the watcher ({error}): if redsync is stopped or killed, processes of the command may run on"
             );
             report.note("not_watched", &message);
         }
-        Self { process: process.ok(), expects_command: Cell::new(false), last_deadline: Cell::new(None) }
+        Self::of(process.ok())
     }
 
     /// No watcher.
     pub(crate) const fn none() -> Self {
-        Self { process: None, expects_command: Cell::new(false), last_deadline: Cell::new(None) }
+        Self::of(None)
+    }
+
+    const fn of(process: Option<Child>) -> Self {
+        Self {
+            process,
+            expects_command: Cell::new(false),
+            last_deadline: Cell::new(None),
+            has_lapsed: Cell::new(false),
+            has_ever_lapsed: Cell::new(false),
+        }
     }
 
     /// `orphans` reaps the watcher if it ends before redsync.
-    fn spawn(program: &Path) -> io::Result<Child> {
+    fn spawn(program: &Path, expiry: Duration) -> io::Result<Child> {
         let watcher = Command::new(program)
             .arg0("redsync")
             .arg(WORD)
             .arg(getpid().as_raw_nonzero().to_string())
+            .arg(expiry.as_millis().to_string())
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::piped())
@@ -98,11 +122,38 @@ impl Watcher {
         self.write(u64::from(command.leader.as_raw_nonzero().get().unsigned_abs()));
     }
 
-    /// Tells the watcher by when it must have ended the command if redsync dies.
+    /// Tells the watcher from when on no process of the command may run.
     pub(crate) fn send_deadline(&self, deadline: Instant) {
-        if self.last_deadline.replace(Some(deadline)) != Some(deadline) {
+        if self.last_deadline.get() != Some(deadline) {
             self.write(deadline.as_nanos());
+            // After the write, because redsync may stall before it.
+            if self.is_overdue() {
+                self.has_lapsed.set(true);
+                self.has_ever_lapsed.set(true);
+            }
+            self.last_deadline.set(Some(deadline));
         }
+    }
+
+    /// Moves the deadline, but only to an earlier time.
+    pub(crate) fn shorten_deadline(&self, deadline: Instant) {
+        self.send_deadline(self.last_deadline.get().map_or(deadline, |last| last.min(deadline)));
+    }
+
+    /// True if the watcher may have stopped the command.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let has_passed = self.last_deadline.get().is_some_and(|deadline| deadline <= SystemClock.now());
+        self.process.is_some() && (has_passed || self.has_lapsed.get())
+    }
+
+    /// Completes if [`is_overdue`](Self::is_overdue). It wakes nobody: after a stall, the caller's timers are due.
+    pub(crate) async fn overdue(&self) {
+        poll_fn(|_| if self.is_overdue() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// True if a deadline has passed without a successor since the last call.
+    pub(crate) fn take_lapse(&self) -> bool {
+        self.has_lapsed.take()
     }
 
     /// Ends the watcher: the command has ended, has not started, or may run on. `orphans` reaps it, so the release need not wait.
@@ -114,10 +165,15 @@ impl Watcher {
 
     /// Kills the watcher, because after a short command it is still loading. Returns `None` if it has ended already.
     fn kill(&mut self) -> Option<Pid> {
+        let may_have_frozen = self.has_ever_lapsed.get() || self.is_overdue();
         let mut process = self.process.take()?;
         // An open pipe proves that the pid is still the watcher's. `orphans` may have reaped it long ago.
         match process.stdin.as_ref()?.write_all(&DISMISSED.to_le_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => None,
+            // It ends by itself, after it has continued what the command may leave behind.
+            _ if may_have_frozen => {
+                Some(Pid::from_child(&process)).filter(|pid| kill_process(*pid, Signal::CONT).is_ok())
+            }
             _ => process.kill().ok().map(|()| Pid::from_child(&process)),
         }
     }
@@ -151,42 +207,72 @@ const WORD: &str = "__watch";
 /// Sent instead of a deadline.
 const DISMISSED: u64 = u64::MAX;
 
-/// The watcher's own side.
+/// The watcher's own side, or the listener's.
 #[derive(Debug)]
-pub(crate) struct WatcherProcess;
+pub(crate) enum WatcherProcess {
+    Watcher,
+    Listener,
+}
 
 impl WatcherProcess {
-    /// Returns `None` if the arguments do not ask for a watcher.
+    /// Returns `None` if the arguments ask for neither.
     pub(crate) fn from_arguments() -> Option<Self> {
-        (env::args_os().nth(1)? == WORD).then_some(Self)
+        match env::args_os().nth(1)?.to_str()? {
+            WORD => Some(Self::Watcher),
+            listener::WORD => Some(Self::Listener),
+            _ => None,
+        }
     }
 
-    /// Waits until redsync dies, and then ends the command's processes.
+    /// Returns when redsync needs this process no more.
     pub(crate) fn begin(self) -> Exit {
-        // Blocks signals that are meant for redsync or its whole session. The watcher ends after redsync.
-        let _ = ignored_signals().thread_block();
-        // Without this, `ps -e` shows the name `exe`, after the link that the watcher was started by.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::thread::set_name(c"redsync-watch");
-        let redsync = env::args().nth(2).and_then(|pid| Pid::from_raw(pid.parse().ok()?));
-        let mut pipe = io::stdin().lock();
-        let mut token = NO_TOKEN;
-        // Fails if redsync got no lock.
-        if pipe.read_exact(&mut token).is_err() {
-            return Exit::Success;
-        }
-        let mut remains = Remains::new(redsync, token);
-        let Some(deadline) = read_word(&mut pipe) else { return Exit::Success };
-        let Some(group) = read_word(&mut pipe) else {
-            end_just_started(&mut remains, Instant::from_nanos(deadline));
-            return Exit::Success;
-        };
-        let Some(command) = group_of(group) else { return Exit::Success };
-        if let Some((deadline, _freezer)) = outlive(command, deadline, &mut pipe, &mut remains) {
-            end(command, &mut remains, deadline);
+        match self {
+            Self::Watcher => _ = watch(),
+            Self::Listener => listener::listen(),
         }
         Exit::Success
     }
+}
+
+/// Returns `None` if there was nothing to end.
+fn watch() -> Option<()> {
+    // Blocks signals that are meant for redsync or its whole session. The watcher ends after redsync.
+    let _ = ignored_signals().thread_block();
+    // Without this, `ps -e` shows the name `exe`, after the link that the watcher was started by.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::set_name(c"redsync-watch");
+    let redsync = env::args().nth(2).and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+    let expiry =
+        Duration::from_millis(env::args().nth(3).and_then(|millis| millis.parse().ok()).unwrap_or(0));
+    // Without a buffer, which would hide words from poll(2).
+    let mut pipe = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+    let mut token = NO_TOKEN;
+    // Fails if redsync got no lock.
+    pipe.read_exact(&mut token).ok()?;
+    let remains = Remains::new(redsync, token);
+    let first = Instant::from_nanos(read_word(&mut pipe)?);
+    let had_handler = AtomicBool::new(false);
+    let look = || {
+        remains.look();
+        had_handler.store(remains.group().is_some_and(handles_sigterm), Ordering::Relaxed);
+    };
+    with_looks(look, |ask_for_look| {
+        let deadline = outlive(&mut pipe, first, expiry, &remains, ask_for_look)?;
+        let died = SystemClock.now();
+        with_freezer(deadline, &remains, (last_look(deadline, expiry), ask_for_look), || {
+            match remains.group() {
+                Some(command) => {
+                    let may_clean_up = handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
+                    terminate(command, &remains, may_clean_up.then(|| died - NOTICE_TIME), deadline);
+                }
+                // The command started while redsync died. Usually the kernel has sent it SIGTERM, but redsync may have died before the
+                // command could ask for that.
+                None => sleep(deadline.saturating_since(died).min(GRACE)),
+            }
+        });
+        kill(&remains);
+        Some(())
+    })
 }
 
 fn ignored_signals() -> SigSet {
@@ -194,81 +280,98 @@ fn ignored_signals() -> SigSet {
     [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2].into_iter().collect()
 }
 
-/// Ends a command that started while redsync died. It has the token in its environment from exec(2) on.
-///
-/// Usually the kernel has sent it SIGTERM. But redsync may have died before the command could ask for that.
-fn end_just_started(remains: &mut Remains, deadline: Instant) {
-    let now = SystemClock.now();
-    sleep(deadline.min(now + GRACE).saturating_since(now));
-    // No other process is in this group.
-    let own = Group { leader: getpid() };
-    for _ in 0..KILLS {
-        send_to(remains.find(own), Signal::KILL);
-        sleep(POLL);
-    }
-}
-
 fn group_of(word: u64) -> Option<Group> {
     // For kill(2), group 1 means all processes.
     let leader = Pid::from_raw(i32::try_from(word).ok()?).filter(|leader| !leader.is_init())?;
-    Some(Group { leader })
+    Some(Group::of(leader))
 }
 
-/// Waits for redsync's death. Returns the last deadline, and a freezer for it. Returns `None` if redsync dismissed the watcher.
-///
-/// Looks for the command's processes after each renewal, so a short command costs no search of /proc.
+/// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync dismissed the watcher.
 fn outlive(
-    command: Group,
-    deadline: u64,
-    pipe: &mut impl Read,
-    remains: &mut Remains,
-) -> Option<(Instant, Freezer)> {
-    let known = Mutex::new(Vec::new());
-    let known = || known.lock().unwrap_or_else(PoisonError::into_inner);
-    let look = || {
-        // After redsync's death, SIGTERM would wait for this look.
-        if !is_hung_up() {
-            remains.look(command);
-            known().clone_from(&remains.known);
+    pipe: &mut File,
+    mut deadline: Instant,
+    expiry: Duration,
+    remains: &Remains,
+    ask_for_look: &dyn Fn(),
+) -> Option<Instant> {
+    let mut frozen: Option<Frozen> = None;
+    let mut is_killed = false;
+    // A short command costs no search.
+    let first_look = SystemClock.now() + FIRST_LOOK;
+    let mut next_look = Some(first_look);
+    loop {
+        let next = match frozen {
+            None => next_look.map_or(deadline, |look| look.min(deadline)),
+            // A renewal that redsync could not report before it stalled has run out by then.
+            Some(_) if !is_killed => deadline + expiry,
+            Some(_) => SystemClock.now() + LONGEST_WAIT,
+        };
+        // Reads first, so a watcher that is late itself does not act on an old deadline.
+        if is_readable(pipe, next) {
+            let Some(word) = read_word(pipe) else { return Some(deadline) };
+            match (word, remains.group()) {
+                (DISMISSED, _) => {
+                    if let Some(frozen) = frozen {
+                        frozen.thaw(remains);
+                    }
+                    return None;
+                }
+                (_, None) => {
+                    remains.set_group(group_of(word)?);
+                    // The command may have started after the deadline, if redsync stalled just before.
+                    if frozen.is_some() {
+                        remains.send(&[], Signal::STOP);
+                        is_killed = false;
+                    }
+                }
+                (_, Some(_)) => {
+                    deadline = Instant::from_nanos(word);
+                    if let Some(frozen) = frozen.take_if(|_| SystemClock.now() < deadline) {
+                        frozen.thaw(remains);
+                        is_killed = false;
+                    }
+                    next_look = Some(first_look.max(SystemClock.now()));
+                }
+            }
+        } else if SystemClock.now() < next || is_killed {
+            // Nothing is due yet.
+        } else if frozen.is_some() {
+            // Stopped processes keep their connections and files, and somebody may continue them.
+            send_sigkill(remains, &remains.look());
+            is_killed = true;
+        } else if next == deadline {
+            frozen = Some(Frozen::freeze(remains));
+        } else {
+            next_look = Some(last_look(deadline, expiry)).filter(|look| SystemClock.now() < *look);
+            ask_for_look();
         }
-    };
-    with_looks(look, |ask_for_look| {
-        let deadline = last_deadline(deadline, pipe, ask_for_look)?;
-        Some((deadline, Freezer::at(deadline, command, &known())))
-    })
+    }
+}
+
+/// The time for a look shortly before the deadline, so that the freezer knows nearly all processes without a search.
+fn last_look(deadline: Instant, expiry: Duration) -> Instant {
+    deadline - (expiry / 4).min(Duration::from_secs(2))
 }
 
 /// Runs `work`, which may ask for looks. One further look serves all that it asks for during a look.
 ///
 /// SAFETY RULE (protocol §11): another thread looks, so that a search under way does not delay the freezer.
-fn with_looks<T>(look: impl FnMut() + Send, work: impl FnOnce(&dyn Fn()) -> T) -> T {
-    let look = Mutex::new(look);
-    let look = || look.lock().unwrap_or_else(PoisonError::into_inner)();
+fn with_looks<T>(look: impl Fn() + Sync, work: impl FnOnce(&(dyn Fn() + Sync)) -> T) -> T {
+    let look = &look;
     thread::scope(|scope| {
         let (ask, asked) = mpsc::sync_channel(1);
         match thread::Builder::new().spawn_scoped(scope, move || asked.iter().for_each(|()| look())) {
             Ok(_) => work(&|| _ = ask.try_send(())),
-            Err(_) => work(&look),
+            Err(_) => work(look),
         }
     })
 }
 
-/// Reads the pipe to its end, after the first deadline. Calls `renewed` for each further one. `None` if redsync dismissed the watcher.
-fn last_deadline(mut deadline: u64, pipe: &mut impl Read, renewed: impl Fn()) -> Option<Instant> {
-    while let Some(word) = read_word(pipe) {
-        if word == DISMISSED {
-            return None;
-        }
-        deadline = word;
-        renewed();
-    }
-    Some(Instant::from_nanos(deadline))
-}
-
-/// True if redsync has closed the pipe, even if words are still unread.
-fn is_hung_up() -> bool {
-    // poll(2) reports a hang-up without being asked.
-    poll(&mut [PollFd::new(&io::stdin(), PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+/// Waits for a word or the end of the pipe. May return false before `until`.
+fn is_readable(pipe: &File, until: Instant) -> bool {
+    let wait =
+        Timespec::try_from(until.saturating_since(SystemClock.now()).min(LONGEST_WAIT)).unwrap_or_default();
+    poll(&mut [PollFd::new(pipe, PollFlags::IN)], Some(&wait)) == Ok(1)
 }
 
 fn read_word(pipe: &mut impl Read) -> Option<u64> {
@@ -277,39 +380,74 @@ fn read_word(pipe: &mut impl Read) -> Option<u64> {
     Some(u64::from_le_bytes(word))
 }
 
-/// Sends SIGTERM, and SIGKILL at the deadline to the remaining processes.
-fn end(command: Group, remains: &mut Remains, deadline: Instant) {
-    let _for_the_known = Freezer::at(deadline, command, &remains.known);
-    if SystemClock.now() < deadline {
-        let outside = remains.find(command);
-        let _for_all = Freezer::at(deadline, command, outside);
-        // The kernel has sent SIGTERM to the leader, and some programs treat a second one as an order to
-        // hurry. The kernel does not send it to a process that has changed its user.
-        if has_other_rights(command.leader) {
-            command.send(Signal::TERM);
-        } else {
-            command.send_to_followers(Signal::TERM);
-        }
-        send_to(outside, Signal::TERM);
-        // After the deadline, another client may hold the lock, so stopped processes must not run on.
-        if SystemClock.now() < deadline {
-            command.send_with(outside, Signal::CONT);
-        }
-        while SystemClock.now() < deadline && !(command.is_empty() && remains.are_gone()) {
-            sleep(POLL);
+fn handles_sigterm(command: Group) -> bool {
+    SignalSet::of(command.leader.as_raw_nonzero(), "SigCgt").contains(Signal::TERM)
+}
+
+/// Sends SIGTERM, and waits until all processes have ended or the deadline has come.
+///
+/// The kernel has sent SIGTERM to the leader. What started since `clean_up` may be the work of its handler, and gets none.
+fn terminate(command: Group, remains: &Remains, clean_up: Option<Instant>, deadline: Instant) {
+    let is_in_time = || SystemClock.now() < deadline;
+    if !is_in_time() {
+        return;
+    }
+    let mut found = remains.find();
+    // The kernel does not signal a process that has changed its user.
+    if has_other_rights(command.leader) {
+        remains.send(&found, Signal::TERM);
+    } else {
+        // Some programs treat a second SIGTERM as an order to hurry.
+        let is_work = |process: &&Process| {
+            process.pid != command.leader
+                && clean_up.is_none_or(|since| process.started < Process::ticks_at(since))
+        };
+        send_to(&found.iter().filter(is_work).map(Process::identity).collect::<Vec<_>>(), Signal::TERM);
+    }
+    // After the deadline, another client may hold the lock, so stopped processes must not run on.
+    if is_in_time() {
+        remains.send(&found, Signal::CONT);
+    }
+    while is_in_time() && !(found.is_empty() && (command.is_empty() || Process::are_all_shown())) {
+        sleep(POLL);
+        // They may have left a clean-up behind.
+        if remains.are_gone() {
+            found = remains.find();
         }
     }
-    command.send_with(&remains.known, Signal::STOP);
+}
+
+/// Kills the remaining processes after redsync's death.
+fn kill(remains: &Remains) {
+    Frozen::freeze(remains);
     for _ in 0..KILLS {
         // Searches first, because the descendants of a process lose their link when it ends.
-        let outside = remains.find(command);
-        command.kill_with(outside);
-        if outside.is_empty() {
+        let found = remains.find();
+        send_sigkill(remains, &found);
+        // A command that redsync has not named shows its token only after exec(2).
+        if found.is_empty() && remains.group().is_some() {
             return;
         }
         sleep(POLL);
     }
 }
+
+/// SIGCONT follows, because su and sudo stop when their child does, and may be immune to SIGKILL.
+fn send_sigkill(remains: &Remains, processes: &[Process]) {
+    remains.send(&[], Signal::KILL);
+    // By process too, because it may have left the group since the search.
+    send_to(&processes.iter().map(Process::identity).collect::<Vec<_>>(), Signal::KILL);
+    remains.send(processes, Signal::CONT);
+}
+
+/// How long the watcher may take to notice redsync's death on a busy machine.
+const NOTICE_TIME: Duration = Duration::from_millis(80);
+
+/// The time from the command's start to the first look.
+const FIRST_LOOK: Duration = Duration::from_millis(50);
+
+/// The clock of poll(2) does not count the time for which the machine is suspended.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// How often the watcher repeats SIGKILL. A repetition finds processes that started during the last search.
 /// Processes that wait for a disk, or that the watcher may not signal, survive it anyway.
@@ -335,9 +473,10 @@ mod tests {
     #[test]
     fn one_look_serves_all_renewals_that_come_during_a_look() {
         let ((begin, begun), (end, ended)) = (mpsc::channel(), mpsc::channel::<()>());
+        let ended = std::sync::Mutex::new(ended);
         let look = move || {
             begin.send(()).unwrap();
-            let _ = ended.recv();
+            let _ = ended.lock().unwrap().recv();
         };
         with_looks(look, |ask_for_look| {
             ask_for_look();
@@ -350,18 +489,28 @@ mod tests {
 
     #[test]
     fn the_last_deadline_counts_unless_the_watcher_was_dismissed() {
+        // No deadline passes, so no process gets a signal.
+        const NEVER: u64 = u64::MAX / 2;
         let read = |words: &[u64], rest: &[u8]| {
             let mut bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
             bytes.extend(rest);
-            let mut pipe = bytes.as_slice();
-            let leader = group_of(read_word(&mut pipe)?)?.leader;
-            Some((leader.as_raw_nonzero().get(), last_deadline(0, &mut pipe, || {})?))
+            let (reader, mut writer) = io::pipe().unwrap();
+            writer.write_all(&bytes).unwrap();
+            drop(writer);
+            let (mut pipe, remains) =
+                (File::from(std::os::fd::OwnedFd::from(reader)), Remains::new(None, NO_TOKEN));
+            let deadline = outlive(&mut pipe, Instant::from_nanos(NEVER), Duration::ZERO, &remains, &|| {})?;
+            Some((remains.group()?.leader.as_raw_nonzero().get(), deadline))
         };
         let at = Instant::from_nanos;
-        assert_eq!(read(&[42, 5, 9], &[]), Some((42, at(9))));
-        assert_eq!(read(&[42, 5, 9], &[1, 2, 3]), Some((42, at(9))), "an incomplete word does not count");
-        assert_eq!(read(&[42], &[]), Some((42, at(0))));
-        assert_eq!(read(&[42, 5, DISMISSED], &[]), None);
+        assert_eq!(read(&[42, NEVER + 5, NEVER + 9], &[]), Some((42, at(NEVER + 9))));
+        assert_eq!(
+            read(&[42, NEVER + 5, NEVER + 9], &[1, 2, 3]),
+            Some((42, at(NEVER + 9))),
+            "an incomplete word does not count"
+        );
+        assert_eq!(read(&[42], &[]), Some((42, at(NEVER))));
+        assert_eq!(read(&[42, NEVER, DISMISSED], &[]), None);
         assert_eq!(read(&[DISMISSED], &[]), None);
         for invalid in [0, 1, u64::from(u32::MAX)] {
             assert_eq!(read(&[invalid, 5], &[]), None);

@@ -31,9 +31,14 @@ impl Boot {
 
         const FILE: &str = "/proc/sys/kernel/random/boot_id";
         let id = std::fs::read_to_string(FILE).map_err(|error| {
+            let is_hidden = std::path::Path::new("/proc/self").exists() && !std::path::Path::new("/proc/sys").exists();
+            let why = match is_hidden {
+                true => ": systemd's ProcSubset=pid (the mount option subset=pid) hides it; set ProcSubset=all, or use Redis nodes",
+                false => "",
+            };
             NodeFault::refused(
                 "BOOT",
-                format!("the store cannot read {FILE}, which it needs to recognise old leases"),
+                format!("the store cannot read {FILE}, which it needs to recognise old leases{why}"),
             )
             .with_source(error)
             .with_remedy(Remedy::Store)

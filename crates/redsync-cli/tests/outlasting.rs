@@ -1,0 +1,294 @@
+//! However redsync ends or stalls, no step of its command comes after the first step of the next holder.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::thread;
+use std::time::Duration;
+
+use crate::support::{Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments};
+use crate::terminal::Terminal;
+use redsync_testkit::{RedisServer, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+
+/// What happens to the first redsync.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Signal(Signal),
+    Key(&'static str),
+    /// Another program of its pipeline reads from the terminal in the background.
+    BackgroundRead,
+    /// The server refuses its requests, but not those of the next holder.
+    Loss,
+}
+
+/// The subcommand, and the script that it runs.
+const SHAPES: [(&str, &str); 8] = [
+    ("run", "exec sh work"),
+    ("run", "sh work; :"),
+    ("run", "timeout 1h sh work; :"),
+    ("run", "setsid sh work; :"),
+    ("run", "sh slow; :"),
+    ("run", "trap 'exit 1' TERM INT HUP; setsid env --default-signal sh slow & wait"),
+    ("once --every 1h", "timeout 1h sh slow; :"),
+    ("lead --once", "setsid sh slow; :"),
+];
+
+const WORK: &str = "echo $$ > worker; for step in $(seq 400); do echo first >> steps; sleep 0.15; done";
+
+/// Works for a further second after a signal.
+const SLOW: &str = "trap 'trap \"\" TERM INT HUP; for step in 1 2 3 4 5; do sleep 0.2; echo first >> steps; done; exit' \
+                    TERM INT HUP; . ./work";
+
+#[test]
+fn no_work_is_left_after_sigterm() {
+    check_all(Way::Signal(Signal::TERM));
+}
+
+#[test]
+fn no_work_is_left_after_sighup() {
+    check_all(Way::Signal(Signal::HUP));
+}
+
+#[test]
+fn no_work_is_left_after_sigkill() {
+    check_all(Way::Signal(Signal::KILL));
+}
+
+#[test]
+fn no_work_is_left_after_sigstop() {
+    check_all(Way::Signal(Signal::STOP));
+}
+
+#[test]
+fn no_work_is_left_after_the_interrupt_key() {
+    check_all(Way::Key("\u{3}"));
+}
+
+#[test]
+fn no_work_is_left_after_the_suspend_key() {
+    check_all(Way::Key("\u{1a}"));
+}
+
+#[test]
+fn no_work_is_left_after_a_read_in_the_background() {
+    check_all(Way::BackgroundRead);
+}
+
+#[test]
+fn no_work_is_left_after_a_loss() {
+    check_all(Way::Loss);
+}
+
+fn check_all(way: Way) {
+    let server = &RedisServer::start();
+    thread::scope(|scope| {
+        for (number, shape) in SHAPES.into_iter().enumerate() {
+            scope.spawn(move || check(server, &format!("job{number}"), way, shape));
+        }
+    });
+}
+
+fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str, &str)) {
+    let machine = Machine::with_nodes([server]);
+    for (file, text) in [("job", &*format!("echo $PPID > redsync; {script}")), ("work", WORK), ("slow", SLOW)]
+    {
+        fs::write(machine.path(file), text).unwrap();
+    }
+    server.command(&["ACL", "SETUSER", name, "on", ">secret", "~*", "&*", "+@all"]);
+    let node = format!("redis://{name}:secret@127.0.0.1:{}", server.port());
+    let first = format!(
+        "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 {name} -- sh job"
+    );
+    let (mut terminal, _running) = match way {
+        Way::Key(_) => {
+            (Some(Terminal::start(&machine, &format!("set -m; trap : INT; {first}; read line"))), None)
+        }
+        Way::BackgroundRead => {
+            machine.fifo("go");
+            let script = format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
+            (Some(Terminal::start(&machine, &script)), None)
+        }
+        _ => (None, Some(Running::start(&mut machine.shell(&format!("exec env {first}"))))),
+    };
+    let (redsync, worker) = (machine.wait_for_file("redsync"), machine.wait_for_file("worker"));
+    let next = machine.start_sh(&format!("--wait 40s {name}"), "echo next >> steps; sleep 1");
+    wait_until("the command works", SOON, || machine.read("steps").lines().count() > 3);
+
+    match way {
+        Way::Signal(signal) => send(&redsync, signal),
+        Way::Key(key) => terminal.as_mut().unwrap().press(key),
+        Way::BackgroundRead => fs::write(machine.path("go"), "go\n").unwrap(),
+        Way::Loss => _ = server.command(&["ACL", "SETUSER", name, "-@all"]),
+    }
+
+    let next = next.outcome();
+    if is_stopped(&redsync) {
+        // It must not continue the command.
+        send(&redsync, Signal::CONT);
+    }
+    let case = format!("{way:?}, {subcommand}, {script}");
+    assert_eq!(next.code, Some(0), "{case}: {next}");
+    wait_until(&format!("{case}: the worker is gone"), SOON, || !is_alive(&worker));
+    assert_eq!(machine.read("steps").lines().last(), Some("next"), "{case}");
+}
+
+fn send(pid: &str, signal: Signal) {
+    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
+}
+
+/// A worker in another session that ends when the file `done` exists. It starts no children, so a stop shows at once.
+const UNTIL_DONE: &str = "setsid sh -c 'echo $$ > worker; read line < done'";
+
+#[test]
+fn the_lock_is_renewed_until_the_rest_of_a_signalled_command_has_ended() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let done = machine.fifo("done");
+    let running = machine.start_sh("--expiry 3s backup", &format!("(trap '' TERM; {UNTIL_DONE}); :"));
+    machine.wait_for_file("worker");
+
+    running.signal(Signal::TERM);
+
+    // No event marks that the first lease would have run out.
+    thread::sleep(Duration::from_secs(4));
+    assert_eq!(locks_on(&server), ["backup"]);
+    fs::write(done, "done\n").unwrap();
+    let outcome = running.outcome();
+    assert_eq!(outcome.code, Some(143), "{outcome}");
+    assert!(locks_on(&server).is_empty());
+}
+
+#[test]
+fn the_watcher_continues_a_command_if_a_later_deadline_arrives() {
+    use std::io::Write;
+    use std::process::{Command, Stdio};
+
+    let machine = Machine::new();
+    let done = machine.fifo("done");
+    let command = Running::start(machine.shell(&format!("{UNTIL_DONE}; exit 3")).process_group(0));
+    let processes = [command.pid().to_string(), machine.wait_for_file("worker")];
+    let mut watcher = Command::new(env!("CARGO_BIN_EXE_redsync"));
+    let mut watcher = watcher.args(["__watch", "0", "3600000"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut pipe = watcher.stdin.take().unwrap();
+    pipe.write_all(&[0; 40]).unwrap();
+    let mut write = |word: u64| pipe.write_all(&word.to_le_bytes()).unwrap();
+    let (never, dismissed) = (u64::MAX / 2, u64::MAX);
+    write(never);
+    write(processes[0].parse().unwrap());
+
+    for later in [never, dismissed] {
+        write(redsync::clock::Clock::now(&redsync::clock::SystemClock).as_nanos());
+        wait_until("both are stopped", SOON, || processes.iter().all(|pid| is_stopped(pid)));
+        write(later);
+        wait_until("both go on", SOON, || !processes.iter().any(|pid| is_stopped(pid)));
+    }
+
+    fs::write(done, "done\n").unwrap();
+    assert_eq!(command.outcome().code, Some(3));
+    assert!(watcher.wait().unwrap().success());
+}
+
+#[test]
+fn the_watcher_kills_the_command_of_a_redsync_that_stays_stopped() {
+    let machine = Machine::new();
+    machine.fifo("done");
+    let running = machine.start_sh("--expiry 2s backup", &format!("kill -STOP $PPID; {UNTIL_DONE}; :"));
+    let worker = machine.wait_for_file("worker");
+
+    wait_until("the worker is gone", SOON, || !is_alive(&worker));
+
+    running.signal(Signal::CONT);
+    let outcome = running.outcome();
+    assert_eq!(outcome.code, Some(74), "{outcome}");
+    assert!(outcome.stderr.contains("was lost, so redsync ended the command"), "{outcome}");
+}
+
+#[test]
+fn a_short_stop_of_redsync_does_not_disturb_the_command() {
+    let machine = Machine::new();
+    let script = "kill -STOP $PPID; sleep 0.5; kill -CONT $PPID; exit 3";
+    let outcome =
+        Running::start(machine.command(run_arguments("-q backup", script)).process_group(0)).outcome();
+    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
+}
+
+#[test]
+fn a_request_to_release_costs_no_lock_while_stderr_is_full() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let done = machine.fifo("done");
+    let command = "trap \"echo asked > asked\" WINCH; timeout 1 cat /dev/zero >&2; echo full > full; \
+                   until [ -e asked ]; do sleep 0.05; done; sleep 4";
+    let running = Running::start(&mut machine.shell(&format!(
+        "($redsync run --expiry 3s --timeout-factor 0.25 --ask-signal WINCH backup sh -c '{command}; echo over > over'; \
+          echo $? > code) 2>&1 | (read line < done; cat > /dev/null)"
+    )));
+    machine.wait_for_file("full");
+
+    machine.redsync(["ask", "backup", "deploy"]);
+
+    machine.wait_for_file("over");
+    fs::write(done, "done\n").unwrap();
+    running.outcome();
+    assert_eq!(machine.read("code"), "0\n");
+}
+
+#[test]
+fn a_clean_up_gets_no_sigterm() {
+    for is_killed in [false, true] {
+        for start in ["", "setsid -w"] {
+            // On a busy machine, the watcher may notice redsync's death too late to tell the clean-up from the work.
+            wait_until("the clean-up finishes", SOON, || {
+                let machine = Machine::new();
+                let script = format!(
+                    "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo up > up; wait"
+                );
+                let running = machine.start_sh("backup", &script);
+                machine.wait_for_file("up");
+                if is_killed {
+                    kill_outright(running);
+                } else {
+                    running.signal(Signal::TERM);
+                    running.outcome();
+                }
+                machine.wait_for_file("cleaned") == "0"
+            });
+        }
+    }
+}
+
+#[test]
+fn the_interrupt_key_ends_a_candidate_without_a_promise_to_campaign() {
+    for trap in ["", "trap \"exit 1\" INT;"] {
+        let machine = Machine::new();
+        let script = format!("exec $redsync lead api -- sh -c '{trap} sleep 1; echo ready; sleep 60'");
+        let mut terminal = Terminal::start(&machine, &script);
+        terminal.wait_for("ready");
+        terminal.press("\u{3}");
+        assert_eq!(terminal.exit_code(), Some(if trap.is_empty() { 130 } else { 1 }));
+        assert!(!terminal.screen().contains("campaigns again"), "{}", terminal.screen());
+    }
+}
+
+#[test]
+fn the_interrupt_key_at_the_prompt_of_a_shell_spares_its_jobs() {
+    let machine = Machine::new();
+    let mut terminal = Terminal::start(&machine, "exec $redsync run backup -- bash --norc -i");
+    terminal.press("sleep 60 & echo $! > job; sleep 0.5; echo slept $?\n");
+    terminal.wait_for("slept 0");
+    terminal.press("\u{3}");
+    terminal.wait_for("^C");
+    terminal.press("sleep 0.5; exit 3\n");
+    assert_eq!(terminal.exit_code(), Some(3));
+    let job = machine.read("job");
+    assert!(is_alive(job.trim()));
+    send(job.trim(), Signal::KILL);
+}
+
+#[test]
+fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
+    let script = "exec unshare --pid --fork --mount sh -c 'mount -t proc -o subset=pid proc /proc && $redsync run backup true'";
+    let outcome = Running::start(&mut Machine::new().shell(script)).outcome();
+    assert_eq!(outcome.code, Some(73), "{outcome}");
+    assert!(outcome.stderr.contains("ProcSubset=pid"), "{outcome}");
+}
