@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::support::{Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments};
 use crate::terminal::Terminal;
 use redsync_testkit::{RedisServer, wait_until};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// What happens to the first redsync.
@@ -17,6 +18,8 @@ enum Way {
     Key(&'static str),
     /// Another program of its pipeline reads from the terminal in the background.
     BackgroundRead,
+    /// It blocks on a note, because nobody reads its stderr.
+    FullStderr,
     /// The server refuses its requests, but not those of the next holder.
     Loss,
 }
@@ -75,6 +78,11 @@ fn no_work_is_left_after_a_read_in_the_background() {
 }
 
 #[test]
+fn no_work_is_left_while_stderr_is_full() {
+    check_all(Way::FullStderr);
+}
+
+#[test]
 fn no_work_is_left_after_a_loss() {
     check_all(Way::Loss);
 }
@@ -97,7 +105,7 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
     server.command(&["ACL", "SETUSER", name, "on", ">secret", "~*", "&*", "+@all"]);
     let node = format!("redis://{name}:secret@127.0.0.1:{}", server.port());
     let first = format!(
-        "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 {name} -- sh job"
+        "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 --ask-signal WINCH {name} -- sh job"
     );
     let (mut terminal, _running) = match way {
         Way::Key(_) => {
@@ -107,6 +115,11 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
             machine.fifo("go");
             let script = format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
             (Some(Terminal::start(&machine, &script)), None)
+        }
+        Way::FullStderr => {
+            machine.fifo("go");
+            let script = format!("{first} 2>&1 | (read line < go; cat > /dev/null)");
+            (None, Some(Running::start(&mut machine.shell(&script))))
         }
         _ => (None, Some(Running::start(&mut machine.shell(&format!("exec env {first}"))))),
     };
@@ -118,12 +131,23 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
         Way::Signal(signal) => send(&redsync, signal),
         Way::Key(key) => terminal.as_mut().unwrap().press(key),
         Way::BackgroundRead => fs::write(machine.path("go"), "go\n").unwrap(),
+        Way::FullStderr => {
+            // A write of one byte fits as long as any other does.
+            let stderr = format!("/proc/{redsync}/fd/2");
+            let pipe =
+                rustix::fs::open(stderr, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
+                    .unwrap();
+            while rustix::io::write(&pipe, &[b'.'; 4096]).is_ok() || rustix::io::write(&pipe, b".").is_ok() {}
+            machine.redsync(["ask", name, "deploy"]);
+        }
         Way::Loss => _ = server.command(&["ACL", "SETUSER", name, "-@all"]),
     }
 
     let next = next.outcome();
-    if is_stopped(&redsync) {
-        // It must not continue the command.
+    // redsync goes on, and must not continue the command.
+    if matches!(way, Way::FullStderr) {
+        fs::write(machine.path("go"), "go\n").unwrap();
+    } else if is_stopped(&redsync) {
         send(&redsync, Signal::CONT);
     }
     let case = format!("{way:?}, {subcommand}, {script}");
@@ -210,27 +234,6 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
     let outcome =
         Running::start(machine.command(run_arguments("-q backup", script)).process_group(0)).outcome();
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
-}
-
-#[test]
-fn a_request_to_release_costs_no_lock_while_stderr_is_full() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]);
-    let done = machine.fifo("done");
-    let command = "trap \"echo asked > asked\" WINCH; timeout 1 cat /dev/zero >&2; echo full > full; \
-                   until [ -e asked ]; do sleep 0.05; done; sleep 4";
-    let running = Running::start(&mut machine.shell(&format!(
-        "($redsync run --expiry 3s --timeout-factor 0.25 --ask-signal WINCH backup sh -c '{command}; echo over > over'; \
-          echo $? > code) 2>&1 | (read line < done; cat > /dev/null)"
-    )));
-    machine.wait_for_file("full");
-
-    machine.redsync(["ask", "backup", "deploy"]);
-
-    machine.wait_for_file("over");
-    fs::write(done, "done\n").unwrap();
-    running.outcome();
-    assert_eq!(machine.read("code"), "0\n");
 }
 
 #[test]

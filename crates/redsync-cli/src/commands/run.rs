@@ -4,9 +4,7 @@ use std::future::{Future, pending, poll_fn};
 use std::os::unix::process::ExitStatusExt;
 use std::pin::{Pin, pin};
 use std::process::ExitStatus;
-use std::sync::mpsc;
 use std::task::Poll;
-use std::thread;
 use std::time::Duration;
 
 use redsync::{Error, ErrorKind, Guards, LockName, LostSignals, NodeError};
@@ -280,7 +278,7 @@ async fn supervise(
                 let (name, rest) = (held.name, tree.living());
                 if !rest.is_empty() && !has_warned {
                     let message = format!("lock {name:?} stays held until the rest of {} has ended", named(&rest));
-                    note_aside(report.to_people(), "still_held", message);
+                    report.to_people().note("still_held", &message);
                 }
             }
             () = &mut at_risk, if warn_signal.is_some() => {
@@ -289,7 +287,7 @@ async fn supervise(
                 }
             }
             request = &mut asked, if ask_signal.is_some() => {
-                note_aside(*report, "asked", request.to_string());
+                report.note("asked", &request.to_string());
                 if let Some(signal) = ask_signal.take() {
                     job.notify(signal);
                 }
@@ -354,17 +352,6 @@ async fn resume(job: &mut Job, held: &RunLock<'_>) -> bool {
     true
 }
 
-/// Writes a note from another thread, because a full stderr would stop the renewals and cost the command its lock.
-fn note_aside(report: Report, kind: &'static str, message: String) {
-    let (written, wait) = mpsc::channel::<()>();
-    let _ = thread::Builder::new().spawn(move || {
-        report.note(kind, &message);
-        drop(written);
-    });
-    // Keeps the order of the lines, unless stderr blocks.
-    let _ = wait.recv_timeout(NOTE_TIME);
-}
-
 /// True if the lock lasts long enough for a stopped command to continue. Extends the lock first if little
 /// time is left.
 async fn is_held_still(held: &RunLock<'_>) -> bool {
@@ -396,6 +383,3 @@ pub(crate) fn is_certain(error: &Error) -> bool {
 
 /// redsync says what it waits for if the rest of a command takes longer than this to end.
 const SLOW_REST: Duration = Duration::from_secs(1);
-
-/// How long redsync waits for a note to be written while the command runs.
-const NOTE_TIME: Duration = Duration::from_millis(50);
