@@ -238,25 +238,26 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
 
 #[test]
 fn a_clean_up_gets_no_sigterm() {
-    for is_killed in [false, true] {
-        for start in ["", "setsid -w"] {
-            // On a busy machine, the watcher may notice redsync's death too late to tell the clean-up from the work.
-            wait_until("the clean-up finishes", SOON, || {
-                let machine = Machine::new();
-                let script = format!(
-                    "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo up > up; wait"
-                );
-                let running = machine.start_sh("backup", &script);
-                machine.wait_for_file("up");
-                if is_killed {
-                    kill_outright(running);
-                } else {
-                    running.signal(Signal::TERM);
-                    running.outcome();
-                }
-                machine.wait_for_file("cleaned") == "0"
-            });
+    let finishes = |is_killed, start| {
+        let machine = Machine::new();
+        let script = format!(
+            "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo up > up; wait"
+        );
+        let running = machine.start_sh("backup", &script);
+        machine.wait_for_file("up");
+        if is_killed {
+            kill_outright(running);
+        } else {
+            running.signal(Signal::TERM);
+            running.outcome();
         }
+        machine.wait_for_file("cleaned") == "0"
+    };
+    for start in ["", "setsid -w"] {
+        assert!(finishes(false, start), "{start}");
+        // On a busy machine, the watcher may notice redsync's death too late to tell the clean-up from the work.
+        let finished = (0..8).filter(|_| finishes(true, start)).count();
+        assert!(finished >= 6, "{start}: {finished} of 8");
     }
 }
 
