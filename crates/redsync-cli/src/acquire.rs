@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use redsync::inspect::{Inspection, LockState};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
-use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
+use redsync::{Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -143,13 +143,15 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     let will_vote = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(_), .. });
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
-    let advice = fence::advice(&error).or_else(|| wait.advice_on_at_least().filter(|_| is_withheld));
-    let failure = Failure::from(error);
+    let advice = fence::advice(&error).or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
+    let failure = Failure::from(error).with(if is_withheld { wait.first_use() } else { "" });
     if let Some(advice) = advice {
         return failure.advising(&advice);
     }
-    if args.gives_up_at_once() && will_pass {
-        return failure.advising(" (without --try, redsync waits)");
+    if will_pass {
+        let step =
+            if args.gives_up_at_once() { " (without --try, redsync waits)" } else { "; wait for that long" };
+        return failure.advising(step);
     }
     if failure.exit != Exit::Taken {
         return failure;
@@ -239,13 +241,41 @@ impl<'a> Waiting<'a> {
         self.fleet.restart_guard_for(self.lease().max(at_least))
     }
 
-    /// Returns the end of a message about restarted nodes, if `--at-least` keeps them from voting for longer.
-    fn advice_on_at_least(&self) -> Option<String> {
-        let guard = self.restart_guard().filter(|guard| *guard > self.lease())?;
+    /// Returns the option that keeps restarted nodes from voting for longer than usual, that time, and what to do.
+    fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
+        let (guard, most) = (self.restart_guard()?, self.fleet.max_expiry);
+        let lease = most.unwrap_or(self.lease());
+        let (option, remedy) = match most {
+            _ if guard > lease => {
+                return Some(("--at-least", guard, "use `redsync once` for a periodic job"));
+            }
+            _ if lease <= Builder::DEFAULT_MAX_EXPIRY => return None,
+            Some(_) => ("--max-expiry", "set a shorter one on all machines"),
+            None if self.args.expiry() < lease / 2 => ("--lock-delay", "use a shorter one"),
+            None if self.keeping == Keeping::UntilExpiry => (
+                "--expiry",
+                "use `redsync run`, which renews a short expiry, or a shorter --expiry and `redsync extend`",
+            ),
+            None => ("--expiry", "use a shorter one: redsync renews the lock, however long the work takes"),
+        };
+        Some((option, lease, remedy))
+    }
+
+    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for longer than usual.
+    fn advice_on_long_guard(&self) -> Option<String> {
+        let (option, guard, remedy) = self.long_guard()?;
         Some(format!(
-            "; because of --at-least, a restarted node does not vote for {}: for a periodic job, use `redsync once`",
+            "; because of {option}, a restarted node does not vote for {}; {remedy}",
             in_words(guard)
         ))
+    }
+
+    /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.
+    fn first_use(&self) -> &'static str {
+        match self.fleet.may_fail_over() {
+            true => " (a server that redsync has not used before counts as restarted)",
+            false => "",
+        }
     }
 
     /// Returns how long the nodes keep a lease.
@@ -349,8 +379,9 @@ impl<'a> Waiting<'a> {
                     withheld.filter(|withheld| !has_reported_withheld && withheld.is_in_the_way());
                 if let Some(withheld) = in_the_way {
                     has_reported_withheld = true;
-                    let advice = self.advice_on_at_least().unwrap_or_default();
-                    let message = format!("waiting for lock {name:?}: {withheld}{advice}");
+                    let advice = self.advice_on_long_guard().unwrap_or_default();
+                    let message =
+                        format!("waiting for lock {name:?}: {withheld}{}{advice}", self.first_use());
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);
@@ -426,11 +457,11 @@ impl<'a> Waiting<'a> {
             LockState::Held(holder) if holder.token() != token => {
                 format!("{place}{}", held::in_few_words(&holder))
             }
-            // The reason comes first, because a terminal cuts off the rest.
-            _ if withheld.is_in_the_way() && self.advice_on_at_least().is_some() => {
-                format!("because of --at-least (see `redsync once`), {withheld}")
-            }
-            _ if withheld.is_in_the_way() => withheld.to_string(),
+            _ if withheld.is_in_the_way() => match self.long_guard() {
+                // The reason comes first, because a terminal cuts off the rest.
+                Some((option, ..)) => format!("because of {option}, {withheld}"),
+                None => withheld.to_string(),
+            },
             // `Held` here means that this client has just got the lock.
             LockState::Free | LockState::Held(_) => "free now, trying again".into(),
             LockState::Unknown => {

@@ -136,6 +136,10 @@ pub(crate) const FILES: Table = &[
         "Hashes of lock names and stores. By them, redsync notices that a lock was in another store before.",
     ),
     (
+        "$XDG_STATE_HOME/redsync/risks/",
+        "Hashes of the lasting risks that redsync has named with --quiet. Delete it to hear them again.",
+    ),
+    (
         "/run/lock/redsync/",
         "The locks of all users of this machine (--machine). They end when the machine restarts.",
     ),

@@ -22,7 +22,7 @@ use std::future::pending;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, HoldArgs};
 use crate::commands::{
     ask, completions, doctor, force, hold, lead, leader, lease_commands, ls, man, once, run, status,
 };
@@ -73,6 +73,7 @@ fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
         command => {
+            cli::limits::check(command)?;
             has_room_for_files()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
@@ -119,12 +120,16 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
         Command::Run(run) => run.acquire.owner.as_deref(),
         Command::Lead(lead) => lead.run.acquire.owner.as_deref(),
         Command::Once(once) => once.run.acquire.owner.as_deref(),
-        Command::Hold(lock) | Command::Lock(lock) => lock.acquire.owner.as_deref(),
+        Command::Hold(HoldArgs { lock, .. }) | Command::Lock(lock) => lock.acquire.owner.as_deref(),
         _ => None,
     };
     names::report_doubts(&command.names(), report);
-    let expects_nodes = matches!(command, Command::Once(_) | Command::Lead(_));
-    let opened = nodes::open(&cli.global, owner, expects_nodes, report);
+    let among_machines = match command {
+        Command::Once(once) => Some(once.run.name.as_str()),
+        Command::Lead(lead) => Some(lead.run.name.as_str()),
+        _ => None,
+    };
+    let opened = nodes::open(&cli.global, owner, among_machines, report);
     let fleet = match &mut signals {
         Some(signals) => signals.or_signal(opened).await?,
         None => opened.await?,
@@ -185,6 +190,14 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
         // After `working`, which reaps the command itself.
         never = orphans.reap() => match never {},
     };
+    if let (Command::Once(once), Ok(_), Some(signals)) = (command, &outcome, &mut signals) {
+        // A node without the mark would let the job run again as soon as one other node has lost it.
+        let reached = async {
+            fleet.reach_far_nodes(&once.run.name, once.every).await;
+            Ok(())
+        };
+        let _ = signals.or_signal(reached).await;
+    }
     // The background tasks of the runtime release leases, also those of a cancelled attempt. They need time
     // before the runtime ends. A failed `unlock` has released nothing, so there is nothing to wait for.
     if !matches!((command, &outcome), (Command::Unlock(_), Err(_))) {

@@ -8,6 +8,7 @@ use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
+use crate::text::wording::{cause_and_remedy, shortened};
 
 /// The format and the amount of output.
 #[derive(Clone, Copy, Debug)]
@@ -44,20 +45,25 @@ impl Report {
         if let Some(Explanation { kind, message, nodes, remedy, facts, .. }) =
             failure.explanation.as_ref().filter(|_| !is_silent)
         {
+            let message = shortened(message);
             if self.json {
                 let mut object =
                     json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
                 facts.iter().for_each(|(name, value)| object[*name] = value.clone());
                 write_line(&object);
             } else {
-                write_line(&format_args!("redsync: {}", one_line(message)));
+                match cause_and_remedy(&one_line(&message)) {
+                    (cause, Some(remedy)) => write_line(&format_args!("redsync: {cause}\n  {remedy}")),
+                    (cause, None) => write_line(&format_args!("redsync: {cause}")),
+                }
             }
         }
         failure.exit
     }
 
-    /// Prints a warning, also with `--quiet`.
+    /// Prints a warning on one line, also with `--quiet`.
     pub(crate) fn warning(&self, kind: &str, message: &str) {
+        let message = &shortened(message);
         if self.json {
             write_line(&json!({ "warning": kind, "message": message }));
         } else {
@@ -168,6 +174,14 @@ impl Failure {
             explanation.needs_doctor = false;
         }
         self.with(step)
+    }
+
+    /// Begins the message with the place of the fault.
+    pub(crate) fn at(mut self, place: &str) -> Self {
+        if let Some(explanation) = &mut self.explanation {
+            explanation.message.insert_str(0, &format!("{place}: "));
+        }
+        self
     }
 
     /// Appends `more` to the message.

@@ -46,7 +46,7 @@ fn ask_and_unlock_refuse_a_semaphore_and_reach_the_holder_of_one_slot() {
         for arguments in [["ask", "render"].as_slice(), &["unlock", "--force", "--yes", "render"]] {
             let refused = machine.redsync(arguments);
             assert_eq!(refused.code, Some(64), "{refused}");
-            assert!(refused.stderr.contains("\"{render}:redsync:slot:0\""), "{refused}");
+            assert!(refused.stderr.contains("'{render}:redsync:slot:0'"), "{refused}");
         }
         let asked = machine.redsync(["ask", "{render}:redsync:slot:0"]);
 

@@ -189,7 +189,7 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
             for options in ["--try", "--wait 5s", ""] {
                 let outcome = machine.run_sh(&format!("{options} {name}"), "echo in");
                 assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(69), ""), "{outcome}");
-                assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
+                assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
                 assert!(outcome.stderr.contains(" is no number, or at its end"), "{outcome}");
                 assert!(servers.iter().any(|server| outcome.stderr.contains(&server.url())), "{outcome}");
                 let advice = format!("(if the value of {counter} is junk, delete that key: ");

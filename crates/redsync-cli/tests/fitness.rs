@@ -24,7 +24,8 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
             .contains("restarted or took over, and may have forgotten the holder; it votes again in "),
         "{outcome}"
     );
-    assert!(outcome.stderr.contains("without --try, redsync waits"), "{outcome}");
+    let short = machine.run_sh("--try --expiry 10s backup", "echo in");
+    assert!(short.stderr.contains("without --try, redsync waits"), "{short}");
 
     let json = machine.redsync(["run", "--json", "--try", "--expiry", "1h", "backup", "--", "true"]);
     assert_eq!(json.code, Some(69), "{json}");
@@ -89,7 +90,7 @@ fn quiet_hides_the_wait_for_restarted_nodes() {
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh("--quiet --wait 1s --expiry 1h backup", "true");
     assert_eq!(outcome.code, Some(69), "{outcome}");
-    assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
+    assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
     assert!(outcome.stderr.starts_with("redsync: no quorum to take"), "{outcome}");
 }
 
@@ -138,11 +139,9 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
     let single = Machine::with_nodes([&evicting]);
     // The warning needs the answers of all nodes, and no command waits for a slow minority.
     for (machine, tries) in [(&several, 20), (&single, 1)] {
-        for arguments in [
-            vec!["run", "--quiet", "backup", "--", "true"],
-            vec!["status", "--quiet", "backup"],
-            vec!["lock", "--quiet", "backup"],
-        ] {
+        for arguments in
+            [vec!["run", "backup", "--", "true"], vec!["status", "backup"], vec!["lock", "backup"]]
+        {
             let warns = |_: u32| {
                 let outcome = machine.redsync(&arguments);
                 others.iter().chain([&evicting]).for_each(RedisServer::flushall);

@@ -138,7 +138,7 @@ fn force_refuses_a_lease_and_tokens_that_it_cannot_send() {
     server.command(&["EVAL", "return redis.call('SET', 'binary', '\\255\\254', 'PX', '600000')", "0"]);
     let binary = machine.redsync(["unlock", "--force", "--yes", "binary"]);
     assert_eq!(binary.code, Some(64), "{binary}");
-    assert!(binary.stderr.contains("not valid UTF-8 and cannot be sent; delete the key by hand"), "{binary}");
+    assert!(binary.said().contains("not valid UTF-8 and cannot be sent; delete the key by hand"), "{binary}");
     assert!(server.get("long").is_some() && server.pttl("binary") > 0);
 }
 

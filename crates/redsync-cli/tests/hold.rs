@@ -1,6 +1,6 @@
 //! `redsync hold`. `scripts/test-hold` tests it from other languages.
 
-use std::io::{self, PipeWriter};
+use std::io::{self, PipeWriter, Write};
 
 use crate::support::{Machine, Running, SOON};
 use redsync_testkit::{RedisServer, wait_until};
@@ -20,6 +20,33 @@ fn only_the_end_of_stdin_releases_the_lock() {
     let outcome = holder.outcome();
     assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1), "{outcome}");
     assert_eq!(status(&machine)["state"], "free");
+}
+
+#[test]
+fn the_line_release_releases_although_stdin_stays_open() {
+    for line in ["release\n", "working\n release\r\n"] {
+        let machine = Machine::new();
+        let (holder, mut stdin) = start(&machine, "1h");
+        event(&holder, "held");
+        write!(stdin, "released\ndo not release\n{}release\n", "x".repeat(512 - 24)).unwrap();
+        holder.signal(Signal::TERM);
+        wait_until("it still holds", SOON, || holder.stderr().contains("holds lock"));
+        assert_eq!(status(&machine)["state"], "held");
+        line.bytes().for_each(|byte| stdin.write_all(&[byte]).unwrap());
+        assert_eq!(holder.outcome().code, Some(0));
+        assert_eq!(status(&machine)["state"], "free");
+    }
+}
+
+#[test]
+fn hold_reports_the_end_of_its_maximum_hold_as_a_loss() {
+    let machine = Machine::new();
+    let (reader, _stdin) = io::pipe().unwrap();
+    let holder =
+        Running::start(machine.command("hold --expiry 2s --max-hold 3s job".split(' ')).stdin(reader));
+    assert!(event(&holder, "lost")["message"].as_str().unwrap().contains("maximum hold (--max-hold 3s)"));
+    let outcome = holder.outcome();
+    assert!(outcome.code == Some(74) && outcome.took.as_millis() > 2_500, "{outcome}");
 }
 
 #[test]

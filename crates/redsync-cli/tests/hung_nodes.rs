@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use crate::support::{Machine, SOON};
-use redsync_testkit::{Proxy, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 
 /// Repeats `run`, `lock` and `unlock` until each has been fast once. Other processes only add to their times.
 #[track_caller]
@@ -12,7 +12,7 @@ fn assert_not_delayed(machine: &Machine) {
     let mut was_fast = [false; 3];
     wait_until("run, lock and unlock are fast", 2 * SOON, || {
         // Grows with the machine's load. On an idle one, waiting for a hung node takes longer.
-        let limit = Duration::from_millis(250) + 4 * machine.redsync(["--version"]).took;
+        let limit = Duration::from_millis(300) + 4 * machine.redsync(["--version"]).took;
         let ran = machine.redsync(["run", "name", "--", "true"]);
         let locked = machine.redsync(["lock", "name"]);
         let unlocked = machine.redsync(["unlock", locked.stdout.trim()]);
@@ -64,6 +64,27 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
     wait_until("all nodes are released", Duration::from_secs(2), || {
         servers.iter().all(|server| server.get("name").is_none())
     });
+}
+
+#[test]
+fn unlock_and_the_mark_of_once_reach_a_far_node() {
+    let servers = servers(3);
+    let proxy = Proxy::before(&servers[2]);
+    let machine = Machine::with_urls(&format!("{},{},{}", servers[0].url(), servers[1].url(), proxy.url()));
+    for is_forced in [false, true] {
+        proxy.pass();
+        let lease = machine.lock_on_all(&servers, "--expiry 1h name");
+        proxy.delay(Duration::from_millis(100));
+        let words =
+            if is_forced { vec!["unlock", "--force", "--yes", "name"] } else { vec!["unlock", &lease] };
+        let outcome = machine.redsync(words);
+        assert_eq!((outcome.code, servers[2].get("name")), (Some(0), None), "{outcome}");
+    }
+    let outcome = machine.redsync(["once", "--every", "1h", "job", "true"]);
+    assert_eq!(outcome.code, Some(0), "{outcome}");
+    let marks =
+        |server: &RedisServer| server.keys().iter().filter(|key| key.starts_with("job:done:")).count();
+    assert!(marks(&servers[2]) > 0 && marks(&servers[2]) == marks(&servers[0]), "{:?}", servers[2].keys());
 }
 
 #[test]

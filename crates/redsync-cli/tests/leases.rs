@@ -345,7 +345,7 @@ fn json_applies_to_errors_too() {
     assert_eq!(taken["error"], "taken");
     assert_eq!(taken["nodes"][0]["node"], server.url());
     assert_eq!(taken["nodes"][0]["error"], "taken");
-    let usage = error(&machine.redsync(["lock", "--json", "--wait", "8", "backup"]));
+    let usage = error(&machine.redsync(["lock", "--json", "--expiry", "8", "backup"]));
     assert_eq!(usage["error"], "usage");
     server.kill();
     let silent = error(&machine.redsync(["lock", "--json", "--try", "backup"]));

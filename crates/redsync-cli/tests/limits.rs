@@ -120,7 +120,7 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
     ] {
         let outcome = machine.run_sh(options, "echo ran > ran");
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains(message), "{outcome}");
+        assert!(outcome.said().contains(message), "{outcome}");
         assert!(!machine.path("ran").exists());
     }
 }
@@ -159,7 +159,7 @@ fn run_and_lock_refuse_an_invalid_timeout_factor() {
             let outcome = machine.redsync([*command, &option].into_iter().chain(rest.iter().copied()));
             assert_eq!(outcome.code, Some(64), "{outcome}");
             assert!(
-                outcome.stderr.contains(message) && outcome.stderr.contains("--timeout-factor"),
+                outcome.said().contains(message) && outcome.stderr.contains("--timeout-factor"),
                 "{outcome}"
             );
         }

@@ -92,7 +92,7 @@ fn an_empty_list_of_nodes_exits_with_64_and_takes_no_local_lock() {
             assert_eq!(outcome.code, Some(64), "{list:?}: {outcome}");
             let said = "REDSYNC_NODES is set but names no node; set it to URLs, such as redis://HOST1,redis://HOST2,\
                         redis://HOST3, or unset it to lock on this machine only";
-            assert!(outcome.stderr.contains(said), "{list:?}: {outcome}");
+            assert!(outcome.said().contains(said), "{list:?}: {outcome}");
         }
     }
     assert!(!machine.path("ran").exists());
@@ -180,7 +180,7 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
     assert_eq!(option.code, Some(0), "{option}");
     assert!(machine.path("named.db").exists());
 
-    for value in ["yes", "2", " 1"] {
+    for value in ["yes", "2", "1 1"] {
         let outcome = finish(machine.command(["status", "backup"]).env("REDSYNC_MACHINE", value));
         assert_eq!(outcome.code, Some(64), "{outcome}");
         assert!(outcome.stderr.contains("it must be 1 or 0"), "{outcome}");
@@ -263,7 +263,7 @@ fn redsync_creates_nothing_in_another_users_home() {
         "belongs to user root, but redsync runs as user nobody; set XDG_STATE_HOME",
         "belongs to user 2000, but redsync runs as user nobody",
     ] {
-        assert!(outcome.stderr.contains(said), "{said}: {outcome}");
+        assert!(outcome.said().contains(said), "{said}: {outcome}");
     }
 }
 
@@ -398,7 +398,7 @@ fn redsync_follows_no_link_that_another_user_puts_in_the_stores_place() {
         "/run/lock/redsync/locks.db-wal cannot be opened: it is a symbolic link",
         "/run/lock/redsync may be changed by other users; correct that as root",
     ] {
-        assert!(outcome.stderr.contains(said), "{said}: {outcome}");
+        assert!(outcome.said().contains(said), "{said}: {outcome}");
     }
 }
 

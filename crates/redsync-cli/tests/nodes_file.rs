@@ -34,8 +34,8 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
         ("127.0.0.1:1,password=hunter2 #b,ssl=True\n", "", "may belong to a path or password"),
         ("# redis://:hunter2@127.0.0.1:1\n", "", "nodes: it names no node"),
         ("\n'redis://:hunter2@127.0.0.1:1", "", "nodes: line 2: a quote"),
-        ("redis://:hunter2@127.0.0.1:port", "", "(nodes from nodes)"),
-        ("hunter2", "", "(nodes from nodes)"),
+        ("redis://:hunter2@127.0.0.1:port", "", "nodes: line 1: "),
+        ("hunter2", "", "nodes: line 1: "),
         ("", "rm nodes;", "cannot read the nodes in nodes"),
         ("", "rm nodes; mkdir nodes;", "cannot read the nodes in nodes"),
         (
@@ -108,10 +108,8 @@ fn once_and_lead_without_nodes_say_so_each_time() {
     let server = RedisServer::start();
     let (alone, in_fleet) = (Machine::new(), Machine::with_nodes([&server]));
     for command in ["once --every 1h", "lead --once"] {
-        for (machine, quiet, notes) in
-            [(&alone, "", 1), (&alone, "", 1), (&alone, "-q", 0), (&in_fleet, "", 0)]
-        {
-            let outcome = machine.redsync(format!("{command} {quiet} job true").split_whitespace());
+        for (machine, notes) in [(&alone, 1), (&alone, 1), (&in_fleet, 0)] {
+            let outcome = machine.redsync(format!("{command} job true").split_whitespace());
             assert_eq!(
                 (outcome.code, outcome.stderr.matches("this machine only").count()),
                 (Some(0), notes),

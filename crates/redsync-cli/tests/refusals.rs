@@ -24,10 +24,10 @@ fn refused(machine: &Machine, code: i32) -> String {
     for outcome in [&ran, &locked, &tried] {
         assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(code), ""), "{outcome}");
         assert!(outcome.took < AT_ONCE, "{outcome}");
-        assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
-        assert!(!outcome.stderr.trim_end().contains(char::is_control), "{outcome}");
+        assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
+        assert!(!outcome.said().trim_end().contains(char::is_control), "{outcome}");
     }
-    ran.stderr
+    ran.said()
 }
 
 fn url(server: &RedisServer, login: &str) -> String {
@@ -188,7 +188,7 @@ fn run_refuses_a_url_with_a_hash_and_hides_its_password() {
         assert_eq!(outcome.code, Some(64), "{outcome}");
         let scheme = url.split("://").next().unwrap();
         assert_eq!(
-            outcome.stderr,
+            outcome.said(),
             format!(
                 "redsync: invalid node URL \"{scheme}://…\": it holds a #; write %23 for one in a user, password or path\n"
             )
@@ -215,8 +215,8 @@ fn text_of_another_kind_gets_a_hint() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let two = machine.redsync(["status", "--node", "redis://a:19303,redis://b:19302", "job"]);
     assert_eq!(two.code, Some(64), "{two}");
-    assert!(two.stderr.contains("it holds more than one URL; name each node by itself"), "{two}");
+    assert!(two.said().contains("it holds more than one URL; name each node by itself"), "{two}");
     let name = machine.redsync(["unlock", "job"]);
     assert_eq!(name.code, Some(64), "{name}");
-    assert!(name.stderr.contains("write `redsync unlock --force NAME`"), "{name}");
+    assert!(name.said().contains("write `redsync unlock --force NAME`"), "{name}");
 }

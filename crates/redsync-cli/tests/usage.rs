@@ -62,10 +62,10 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
     ] {
         let outcome = machine.redsync(arguments.split(' '));
         assert_eq!(outcome.code, Some(64), "{arguments}: {outcome}");
-        assert!(outcome.stderr.contains(said), "{arguments}: {outcome}");
+        assert!(outcome.said().contains(said), "{arguments}: {outcome}");
         assert!(outcome.stderr.starts_with("redsync: "), "{arguments}: {outcome}");
         assert_eq!(outcome.stdout, "", "{arguments}: {outcome}");
-        let lines = outcome.stderr.lines().filter(|line| !line.contains("this machine only")).count();
+        let lines = outcome.said().lines().filter(|line| !line.contains("this machine only")).count();
         assert_eq!(lines, 1, "{arguments}: {outcome}");
     }
     let nameless = machine.redsync(["run", "", "--", "true"]);
@@ -136,7 +136,7 @@ fn run_reads_confirm_grants_from_the_environment() {
 #[test]
 fn an_invalid_switch_in_the_environment_exits_with_64_and_lists_the_values() {
     let machine = Machine::new();
-    for value in ["maybe", "1", "ON"] {
+    for value in ["maybe", "1", "o n"] {
         let mut command = machine.command(["run", "backup", "--", "true"]);
         let outcome = finish(command.env("REDSYNC_RESTART_GUARD", value));
         assert_eq!(outcome.code, Some(64), "{outcome}");

@@ -54,9 +54,9 @@ fn unreachable_nodes_give_69_and_not_75() {
         assert_eq!(outcome.code, Some(69), "{options}: {outcome}");
         assert_eq!(outcome.stdout, "", "{outcome}");
         assert!(outcome.stderr.contains("no quorum to take lock \"backup\""), "{outcome}");
-        assert!(outcome.stderr.contains("; run `redsync doctor`"), "{outcome}");
+        assert!(outcome.stderr.contains("\n  run `redsync doctor`"), "{outcome}");
         assert!(outcome.stderr.contains("redis://127.0.0.1:1: cannot connect"), "{outcome}");
-        assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
+        assert_eq!(outcome.stderr.lines().count(), 2, "{outcome}");
         assert!(outcome.took < Duration::from_secs(4), "{outcome}");
     }
 }

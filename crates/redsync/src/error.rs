@@ -373,10 +373,40 @@ struct Nodes<'a>(&'a [NodeError]);
 
 impl fmt::Display for Nodes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, node) in self.0.iter().enumerate() {
-            write!(f, "{} {node}", if index == 0 { ":" } else { ";" })?;
+        let mut groups: Vec<Vec<&NodeError>> = Vec::new();
+        for node in self.0 {
+            match groups.iter_mut().find(|group| group[0].has_cause_of(node)) {
+                Some(group) => group.push(node),
+                None => groups.push(vec![node]),
+            }
+        }
+        for (index, group) in groups.iter().enumerate() {
+            f.write_str(if index == 0 { ": " } else { "; " })?;
+            // Of restarted nodes, the one that votes last speaks for all.
+            let wait = |node: &&&NodeError| match node {
+                NodeError::Withheld { wait, .. } => *wait,
+                _ => None,
+            };
+            let Some(last) = group.iter().max_by_key(wait) else { continue };
+            let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
+            let each = if group.len() > 1 { "each of " } else { "" };
+            write!(f, "{each}{}{}", names.join(", "), last.after_name())?;
         }
         Ok(())
+    }
+}
+
+impl NodeError {
+    /// The message after the node's name.
+    fn after_name(&self) -> String {
+        self.to_string().split_off(self.node().len())
+    }
+
+    fn has_cause_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Withheld { wait: Some(_), .. }, Self::Withheld { wait: Some(_), .. }) => true,
+            _ => self.after_name() == other.after_name(),
+        }
     }
 }
 
@@ -509,6 +539,27 @@ mod tests {
         assert!(error.source().is_none());
         let cause = error.nodes()[0].source().and_then(|cause| cause.downcast_ref::<io::Error>());
         assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::ConnectionRefused));
+    }
+
+    #[test]
+    fn a_message_says_each_cause_once() {
+        let restarted = |node: &str, seconds| NodeError::Withheld {
+            node: node.into(),
+            wait: Some(Duration::from_secs(seconds)),
+        };
+        let late = |node: &str| NodeError::Timeout { node: node.into(), after: Duration::from_secs(1) };
+        let nodes = [
+            restarted("a", 7),
+            late("b"),
+            restarted("c", 8),
+            late("d"),
+            NodeError::NotHeld { node: "e".into() },
+        ];
+        assert_eq!(
+            Nodes(&nodes).to_string(),
+            ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s; \
+             each of b, d did not answer within 1s; e has no such lease"
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::options::{
-    AskArgs, ExtendArgs, Global, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs, RunArgs, Shell,
+    AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs, RunArgs, Shell,
     StatusArgs, UnlockArgs,
 };
 use crate::version;
@@ -49,7 +49,7 @@ pub(crate) enum Command {
     /// Without nodes, the marks end when the machine restarts, and each run says that it covers this machine only.
     #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
                                 redsync once [OPTIONS] --every DUR NAME -c TEXT",
-              mut_arg("shared", |shared| shared.hide(true)),
+              mut_arg("shared", |shared| shared.hide(true)), mut_arg("exclusive", |exclusive| exclusive.hide(true)),
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
               mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
     Once(OnceArgs),
@@ -57,7 +57,7 @@ pub(crate) enum Command {
     ///
     /// The command begins at the first word after NAME that is not an option of redsync. All further words
     /// belong to the command, even if they look like options of redsync. Write `--` before a command whose
-    /// name begins with `-`.
+    /// name begins with `-`, and also before a NAME that does.
     ///
     /// redsync renews the lock while the command runs, and releases it afterwards.
     ///
@@ -123,7 +123,7 @@ pub(crate) enum Command {
     #[command(override_usage = "redsync lead [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
                                 redsync lead [OPTIONS] NAME -c TEXT",
               mut_arg("no_fence", |no_fence| no_fence.hide(true)), mut_arg("on_lost", |on_lost| on_lost.hide(true)),
-              mut_arg("shared", |shared| shared.hide(true)),
+              mut_arg("shared", |shared| shared.hide(true)), mut_arg("exclusive", |exclusive| exclusive.hide(true)),
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
               mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
     Lead(LeadArgs),
@@ -136,16 +136,19 @@ pub(crate) enum Command {
     ///
     /// With --json, `state` is led, vacant or unknown, and `term` grows from leader to leader.
     Leader(LeaderArgs),
-    /// Hold the lock until stdin closes, for a program in any language
+    /// Hold the lock for a program in any language, until it releases
     ///
     /// redsync renews the lock, and prints a JSON line for each `event`: held (with `fence` and `expiry_ms`), at_risk, renewed (the
     /// risk is over), and lost. After lost, the program has `valid_for_ms` to stop, and redsync exits with 74. The end of stdout also
     /// means that the lock is lost.
     ///
+    /// The line `release` on stdin releases the lock, and so does the end of stdin. Write the line, because a child of your program may
+    /// keep the pipe open.
+    ///
     /// stdin must be a pipe, a socket or a terminal. If it closes during the wait, redsync exits with 1. A signal ends the wait, but
     /// releases the lock only at a terminal.
     #[command(override_usage = "redsync hold [OPTIONS] NAME")]
-    Hold(LockArgs),
+    Hold(HoldArgs),
     /// Take the lock and print its lease, for `extend` and `unlock`
     ///
     /// redsync does not renew this lock: it expires unless you extend it. Check the exit status, because
@@ -167,7 +170,8 @@ pub(crate) enum Command {
     /// `run` then ends its command. Until then, two clients may work at once. A holder that does not renew
     /// never notices. redsync prints a fence: writes with a smaller one come from the former holder.
     ///
-    /// redsync treats a hung minority of nodes as `run` does. Others can take the lock nevertheless.
+    /// redsync waits for all nodes, so that no lease stays on a far one. For a hung node, it waits a fortieth of the lease's
+    /// expiry, and about 2s at most.
     Unlock(UnlockArgs),
     /// Ask the holder of a lock to release it
     ///
@@ -237,7 +241,7 @@ impl Command {
             Self::Lead(lead) => lead.run.names(),
             Self::Once(once) => once.run.names(),
             Self::Lock(LockArgs { name, .. })
-            | Self::Hold(LockArgs { name, .. })
+            | Self::Hold(HoldArgs { lock: LockArgs { name, .. }, .. })
             | Self::Leader(LeaderArgs { name, .. })
             | Self::Ask(AskArgs { name, .. })
             | Self::Status(StatusArgs { name, .. })

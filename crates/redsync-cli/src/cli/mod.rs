@@ -3,13 +3,14 @@
 //! The first line of a subcommand's or an option's comment is its help. Only the manual page shows the rest.
 
 mod commands;
+pub(crate) mod limits;
 mod options;
 mod parsing;
 mod screens;
 
 pub(crate) use self::commands::{Cli, Command};
 pub(crate) use self::options::{
-    AcquireArgs, AskArgs, ExtendArgs, Global, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnLost, OnceArgs,
-    RunArgs, Shell, StatusArgs, Switch, UnlockArgs,
+    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnLost,
+    OnceArgs, RunArgs, Shell, StatusArgs, Switch, UnlockArgs,
 };
 pub(crate) use self::parsing::{explain, masked, parse};

@@ -11,7 +11,8 @@ use rustix::process::Signal;
 
 use crate::process::signals;
 use crate::report::Report;
-use crate::text::duration;
+use crate::text::names::for_shell;
+use crate::text::{duration, wording};
 
 /// The options of all commands.
 #[derive(Debug, Args)]
@@ -19,7 +20,7 @@ pub(crate) struct Global {
     /// A node, such as redis://HOST; repeat it for each node
     ///
     /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,HOST/NAME or
-    /// sqlite:///PATH. Use the same nodes on all machines.
+    /// sqlite:///PATH. Use the same nodes on all machines: 1, 3 or 5 as a rule, and 256 at most.
     ///
     /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group, mode=0666
     /// with all users. Its path stands as it is: write a blank, not %20.
@@ -43,10 +44,10 @@ pub(crate) struct Global {
     /// therefore takes as long. Use `off` only for servers that keep every write through a restart (appendfsync always).
     #[arg(long, value_name = "on|off", value_enum, hide_possible_values = true, global = true)]
     pub(crate) restart_guard: Option<Switch>,
-    /// The longest expiry of any client, for failovers [default: 10s]
+    /// The longest expiry of any client [default: 10s with failovers]
     ///
     /// After a failover, the new server may have forgotten the holder. Its vote does not count for this long. Set the same
-    /// value on all machines. A longer --expiry is refused.
+    /// value on all machines. A longer --expiry is refused. Independent servers have no such limit unless you set one.
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
     pub(crate) max_expiry: Option<Duration>,
     /// Print results on stdout and errors on stderr as JSON
@@ -54,7 +55,8 @@ pub(crate) struct Global {
     pub(crate) json: bool,
     /// Print only errors and warnings
     ///
-    /// A taken lock shows only in the exit code.
+    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server that evicts keys, the first time, and
+    /// again when it changes.
     #[arg(long, short, global = true)]
     pub(crate) quiet: bool,
     /// Also print the nodes, and the holder during a wait
@@ -205,6 +207,18 @@ pub(crate) struct LockArgs {
     pub(crate) acquire: AcquireArgs,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct HoldArgs {
+    #[command(flatten)]
+    pub(crate) lock: LockArgs,
+    /// The longest time to hold the lock [default: no limit]
+    ///
+    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync reports the lock as lost,
+    /// and exits with 74. Use it for a program that may hang and keep its lock.
+    #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    pub(crate) max_hold: Option<Duration>,
+}
+
 /// Options of the commands that take a lock.
 #[derive(Debug, Args)]
 pub(crate) struct AcquireArgs {
@@ -225,22 +239,31 @@ pub(crate) struct AcquireArgs {
     /// 0.25.
     #[arg(long, value_name = "F", value_parser = factor)]
     pub(crate) timeout_factor: Option<f64>,
-    /// Wait at most this long; 0s means --try [default: no limit]
+    /// Wait at most this long; 0 means --try [default: no limit]
+    ///
+    /// A number without a unit means seconds. --timeout is the same, as in flock(1).
     ///
     /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries until this limit, and then
     /// exits with 69. Without --wait, it retries for one expiry.
-    #[arg(short, long, value_name = "DUR", value_parser = duration::parse_or_zero, conflicts_with = "no_wait")]
+    #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration::parse_wait, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Do not wait: exit at once if the lock is taken
-    #[arg(short = 'n', long = "try", id = "no_wait")]
+    ///
+    /// --nb and --nonblock are the same, as in flock(1).
+    #[arg(short = 'n', long = "try", aliases = ["nb", "nonblock", "nonblocking"], id = "no_wait")]
     no_wait: bool,
     /// Take the lock as a reader, beside other readers only
     ///
     /// Use it for commands that only read, next to others that write without --shared. All wait in one queue, so a
     /// stream of readers does not keep a writer out. A reader that crashes keeps writers out until its own lease
     /// expires. To write, release the lock and take it again without --shared.
-    #[arg(long)]
+    #[arg(short, long, overrides_with = "exclusive")]
     pub(crate) shared: bool,
+    /// Take the lock alone, which is the default
+    ///
+    /// -e is the same, as in flock(1). Of --shared and --exclusive, the last one counts.
+    #[arg(short = 'x', short_alias = 'e', long, overrides_with_all = ["shared", "exclusive"])]
+    exclusive: bool,
     /// Exit with N, 0 to 255, if the lock stays taken [default: 75]
     #[arg(short = 'E', long, value_name = "N")]
     pub(crate) conflict_exit_code: Option<u8>,
@@ -383,31 +406,45 @@ impl RunArgs {
         }
     }
 
+    pub(super) fn has_command(&self) -> bool {
+        self.shell.is_some() || !self.command.is_empty()
+    }
+
     /// Checks that there is exactly one command, and turns `-c TEXT` into one. `words` is the whole command
     /// line, and `subcommand` is `run`, `lead` or `once`.
     pub(super) fn settle(&mut self, subcommand: &str, words: &[OsString]) -> Result<(), String> {
-        let name = &self.name;
-        // The command is the last part of the line. If `--` comes directly before NAME, the user forgot the
-        // name: `run -- true`.
+        let shown = wording::start_of(&self.name);
+        let name = if wording::is_long(&self.name) { "NAME".to_owned() } else { for_shell(&self.name) };
+        // The command is the last part of the line. After a `--` before NAME, clap takes all words for it.
         let own = &words[..words.len().saturating_sub(self.command.len())];
         if self.shell.is_none() && own.iter().nth_back(1).is_some_and(|word| word == "--") {
-            return Err(format!(
-                "there is no lock name before `--`; write `redsync {subcommand} NAME -- {name} …`"
-            ));
+            match self.command.as_slice() {
+                [first, ..] if first == "--" => drop(self.command.remove(0)),
+                [first, _, ..] if first == "-c" || first == "--command" => {
+                    self.shell = self.command.drain(..2).nth(1);
+                }
+                _ if self.name.starts_with('-') => {}
+                // The user forgot the name: `run -- make report`.
+                _ => {
+                    return Err(format!(
+                        "there is no lock name before `--`; write `redsync {subcommand} NAME -- {name} …`"
+                    ));
+                }
+            }
         }
+        let name = if self.name.starts_with('-') { format!("-- {name}") } else { name };
         match (self.shell.take(), self.command.first()) {
             (None, Some(_)) => {}
             (Some(text), None) => self.command = vec!["sh".into(), "-c".into(), text],
             (None, None) => {
                 return Err(format!(
-                    "there is no command to run under lock '{name}'; write `redsync {subcommand} {name} COMMAND` or \
+                    "there is no command to run under lock {shown:?}; write `redsync {subcommand} {name} COMMAND` or \
                      `redsync {subcommand} {name} -c 'SHELL TEXT'`"
                 ));
             }
             (Some(_), Some(word)) => {
                 return Err(format!(
-                    "'{}' follows the lock's name, but -c TEXT is the whole command; put all of it into TEXT",
-                    word.display()
+                    "{word:?} follows the lock's name, but -c TEXT is the whole command; put all of it into TEXT"
                 ));
             }
         }

@@ -12,6 +12,8 @@ use crate::cli::options::{Global, RunArgs};
 use crate::cli::screens;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
+use crate::text::names::for_shell;
+use crate::text::wording;
 
 /// Parses and checks the command line.
 pub(crate) fn parse(
@@ -28,7 +30,7 @@ pub(crate) fn parse(
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 screens::for_words(&words).try_get_matches_from(&words).err().unwrap_or(error)
             }
-            _ => unknown_option(error, &words),
+            _ => without_subcommand(&error, &words).unwrap_or_else(|| unknown_option(error, &words)),
         })?,
     };
     let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
@@ -67,6 +69,31 @@ enum RunCommand {
     Run(RunArgs),
 }
 
+/// Suggests `run` for a line in the form of flock(1).
+fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
+    let (program, arguments) = words.split_first()?;
+    let line = [program.clone(), "run".into()].into_iter().chain(arguments.iter().cloned());
+    let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
+    let mut cli = Cli::command();
+    if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
+        return None;
+    }
+    let name = if wording::is_long(&run.name) { "NAME".to_owned() } else { for_shell(&run.name) };
+    let similar = match error.get(ContextKind::SuggestedSubcommand) {
+        Some(ContextValue::Strings(similar)) => {
+            similar.last().map(|similar| format!(" (did you mean `{similar}`?)"))
+        }
+        _ => None,
+    };
+    // It leaves out the other words, because they may contain a password.
+    let message = format!(
+        "{:?} is no subcommand{}; to run a command under this lock, write `redsync run {name} COMMAND`",
+        run.name,
+        similar.unwrap_or_default()
+    );
+    Some(cli.error(ErrorKind::InvalidSubcommand, message))
+}
+
 /// clap suggests no correction for a mistyped option if a command may follow. Parses the option alone to get
 /// the suggestion.
 fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
@@ -82,7 +109,7 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     }
 }
 
-/// Prints the help or version that the user asked for, or the usage error on one line.
+/// Prints the help or version that the user asked for, or the usage error.
 pub(crate) fn explain(error: &clap::Error) -> Exit {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match error.print() {
@@ -103,7 +130,13 @@ pub(crate) fn explain(error: &clap::Error) -> Exit {
 
 /// Turns clap's message into one line, and hides the passwords of misplaced URLs.
 fn message(error: &clap::Error) -> String {
-    let text = masked(error.render().to_string());
+    let mut text = masked(error.render().to_string());
+    for argument in env::args_os().map(|argument| argument.to_string_lossy().into_owned()) {
+        let value = argument.split_once('=').map_or("", |(_, value)| value);
+        for long in [&*argument, value].into_iter().filter(|input| wording::is_long(input)) {
+            text = text.replace(&format!("'{long}'"), &format!("'{}'", wording::start_of(long)));
+        }
+    }
     let (text, usage) = text.split_once("\n\nUsage:").unwrap_or((&text, ""));
     // After the program's name comes the subcommand, or something in brackets.
     let command =

@@ -98,7 +98,7 @@ const MARGIN: &str = "         ";
 /// Headings, and the options under them.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Waiting", &["no_wait", "wait", "conflict_exit_code"]),
-    ("Kind of lock", &["shared", "and", "slots", "permits"]),
+    ("Kind of lock", &["shared", "exclusive", "and", "slots", "permits"]),
     (
         "Holding",
         &["expiry", "max_hold", "at_least", "owner", "payload", "no_fence", "barging", "timeout_factor"],
@@ -109,7 +109,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 /// The options that `-h` leaves out.
 const RARE: &[&str] =
-    &["ask_signal", "lock_delay", "barging", "timeout_factor", "restart_guard", "max_expiry"];
+    &["exclusive", "ask_signal", "lock_delay", "barging", "timeout_factor", "restart_guard", "max_expiry"];
 
 const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, a lock covers this user on this machine only. cron \
                         does not pass REDSYNC_NODES on: use the file.";

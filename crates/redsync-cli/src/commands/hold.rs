@@ -1,6 +1,6 @@
-//! `hold`: holds a lock for another program, until that program closes stdin.
+//! `hold`: holds a lock for another program, until that program writes `release` or closes stdin.
 //!
-//! The kernel closes the pipe when the program dies, so no lock outlives it. Only the end of stdin proves that the program's work has
+//! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin proves that the program's work has
 //! ended. So neither a signal nor a failed renewal releases the lock.
 
 use std::convert::Infallible;
@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Read};
 use std::thread;
 use std::time::Duration;
 
+use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guards};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
@@ -16,32 +17,34 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::acquire::{Keeping, acquire};
-use crate::cli::LockArgs;
+use crate::cli::HoldArgs;
 use crate::commands::run::is_certain;
 use crate::exit::Exit;
 use crate::process::run_lock::{Margins, cause, until_left};
 use crate::process::signals::Signals;
 use crate::report::{Failure, RUN_DOCTOR, Report, millis, print, with_next_step};
 use crate::store::nodes::Fleet;
+use crate::text::lease_text::bare;
 
 pub(crate) async fn hold(
     fleet: &Fleet,
-    args: &LockArgs,
+    HoldArgs { lock: args, max_hold }: &HoldArgs,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_file_as_stdin()?;
     let (name, expiry) = (args.name.as_str(), args.acquire.expiry());
-    let mut closed = spawn_blocking(read_stdin_to_end);
-    let keeping = Keeping::Renewed { at_least: None, at_most: None };
+    let mut closed = spawn_blocking(|| read_to_release(io::stdin()));
+    let keeping = Keeping::Renewed { at_least: None, at_most: *max_hold };
     let guard = tokio::select! {
         biased;
         _ = &mut closed => {
-            let message = format!("stdin closed before redsync held lock {name:?}");
+            let message = format!("stdin closed, or said `release`, before redsync held lock {name:?}");
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }
         guard = acquire(fleet, name, &args.acquire, keeping, signals, report) => guard?,
     };
+    let began = SystemClock.now();
     let (lease, guards) = (guard.lease(), Guards::from(guard));
     // redsync may have been stopped since it got the lock.
     if !guards.is_valid() {
@@ -70,10 +73,14 @@ pub(crate) async fn hold(
         never = report_risks(name, &guards, expiry) => match never {},
     };
     if exit == Exit::Lost || !guards.is_valid() {
-        let why = guards
-            .lost()
-            .check()
-            .map_or_else(|lost| cause(&lost), |()| format!("it could not be renewed in time{RUN_DOCTOR}"));
+        // The guard skips a last renewal that would gain little.
+        let is_used_up = |most: &Duration| guards.valid_until() + expiry / 10 >= began + *most;
+        let why = match (guards.lost().check(), max_hold.filter(is_used_up)) {
+            (Err(lost), _) if lost.cause().is_some() => cause(&lost),
+            (_, Some(most)) => format!("it reached its maximum hold (--max-hold {most:?})"),
+            (Err(lost), None) => cause(&lost),
+            (Ok(()), None) => format!("it could not be renewed in time{RUN_DOCTOR}"),
+        };
         let left = guards.remaining();
         // The lease expires by itself, because the program may still work.
         drop(guards.into_leases());
@@ -107,12 +114,24 @@ fn refuse_file_as_stdin() -> Result<(), Failure> {
     }
 }
 
-/// Returns true if the program has written something.
-fn read_stdin_to_end() -> bool {
-    let mut has_written = false;
+/// Reads up to the line `release`, or to the end. Returns true if the program has written something.
+fn read_to_release(mut stdin: impl Read) -> bool {
+    let (mut has_written, mut line, mut bytes) = (false, Vec::new(), [0; 512]);
     loop {
-        match io::stdin().read(&mut [0; 512]).map_err(|error| error.kind()) {
-            Ok(1..) => has_written = true,
+        match stdin.read(&mut bytes).map_err(|error| error.kind()) {
+            Ok(length @ 1..) => {
+                has_written = true;
+                for byte in &bytes[..length] {
+                    if *byte != b'\n' {
+                        line.extend((line.len() <= LONGEST_LINE).then_some(byte));
+                    } else if line.len() <= LONGEST_LINE && bare(&String::from_utf8_lossy(&line)) == "release"
+                    {
+                        return true;
+                    } else {
+                        line.clear();
+                    }
+                }
+            }
             // The program may have made the pipe non-blocking.
             Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => thread::sleep(POLL),
             Ok(0) | Err(_) => return has_written,
@@ -167,3 +186,6 @@ fn event(event: &str, name: &str, left: Duration) -> Value {
 }
 
 const POLL: Duration = Duration::from_millis(20);
+
+/// A longer line is not `release`, whatever surrounds the word.
+const LONGEST_LINE: usize = 64;

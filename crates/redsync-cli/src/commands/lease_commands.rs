@@ -73,6 +73,7 @@ pub(crate) async fn unlock(
     // The expiry limits the time for each node's answer and for the release as a whole.
     let mutex = fleet.mutex(lease.name().as_str(), lease.expiry()).barging(args.release.barging);
     mutex.release(&lease).await.map_err(|error| not_there(error, &lease, fleet))?;
+    fleet.reach_far_nodes(lease.name().as_str(), lease.expiry().saturating_add(lease.lock_delay())).await;
     if report.json {
         report.result("", || json!({ "name": lease.name().as_str(), "outcome": "released" }))?;
     }

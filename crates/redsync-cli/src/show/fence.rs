@@ -5,6 +5,8 @@ use std::fmt;
 use redsync::inspect::{Inspection, NodeReport};
 use redsync::{Error, Fence, NodeError};
 
+use crate::text::names::for_shell;
+
 /// What the counters tell about the holder's fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FenceState {
@@ -74,10 +76,10 @@ pub(crate) fn advice(error: &Error) -> Option<String> {
     let key = error.name().filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));
     Some(match key {
         Some(name) => format!(
-            " (if the value of {} is junk, delete that key: the counter restarts from the current time; or use --no-fence)",
-            counter_key(name.as_str())
+            "; delete the key {} if its value is junk (the counter restarts from the current time), or use --no-fence",
+            for_shell(&counter_key(name.as_str()))
         ),
-        None => " (use --no-fence to lock without a fence)".to_owned(),
+        None => "; use --no-fence to lock without a fence".to_owned(),
     })
 }
 

@@ -79,8 +79,9 @@ pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Fa
     let Ok(name) = LockName::new(name) else { return Ok(()) };
     let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else { return Ok(()) };
     Err(Failure::usage(format!(
-        "{name:?} is a semaphore with {number} slots; name the lock of one: {slot:?} and so on \
-         (`redsync status` shows who has which)"
+        "{name:?} is a semaphore with {number} slots; name the lock of one: {} and so on \
+         (`redsync status` shows who has which)",
+        names::for_shell(slot.as_str())
     )))
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Withheld<'a> {
 pub(crate) enum Vote {
     /// For this much longer.
     For(Duration),
-    /// As long as the node does not report its uptime.
+    /// As long as the node does not report its uptime, or refuses the write that records it.
     UnknownUptime,
 }
 
@@ -96,7 +96,11 @@ impl fmt::Display for Withheld<'_> {
         }
         if !silent.is_empty() {
             let begin = if begin == ";" { "; " } else { "" };
-            write!(f, "{begin}nodes with unknown uptime do not vote: {}", silent.join(", "))?;
+            write!(
+                f,
+                "{begin}nodes that refuse writes or hide their uptime do not vote: {}",
+                silent.join(", ")
+            )?;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use crate::cli::{Global, Switch};
 use crate::store::node_list::{self, MACHINE, NODES};
 use crate::store::nodes_file::NodesFile;
 use crate::store::origin::Origin;
+use crate::text::variables;
 
 pub(crate) const VARIABLE: &str = "REDSYNC_INHERITED";
 
@@ -54,7 +55,10 @@ fn is_set_beside(variable: &str) -> bool {
 }
 
 pub(crate) fn is_set(variable: &str) -> bool {
-    env::var_os(variable).is_some_and(|value| variable != MACHINE || !value.is_empty() && value != "0")
+    match variable {
+        MACHINE => variables::read(MACHINE).is_some_and(|value| value != "0"),
+        _ => env::var_os(variable).is_some(),
+    }
 }
 
 /// Tells a value from others without containing its secrets.

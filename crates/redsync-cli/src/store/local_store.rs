@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
+use crate::store::risks;
 
 /// A store on this machine.
 #[derive(Debug)]
@@ -25,6 +26,23 @@ pub(crate) struct LocalStore {
 pub(crate) enum Scope {
     User,
     Machine,
+}
+
+impl Scope {
+    /// Says whom the locks of such a store exclude.
+    pub(crate) fn note(self) -> String {
+        match self {
+            Self::User => format!(
+                "locking for user {} on this machine only; use --machine for all users, or --node, REDSYNC_NODES or /etc/redsync/nodes for \
+                 several machines",
+                user_name(Uid::effective())
+            ),
+            Self::Machine => {
+                "locking for all users on this machine only; use --node or REDSYNC_NODES for several machines"
+                    .to_owned()
+            }
+        }
+    }
 }
 
 impl LocalStore {
@@ -60,30 +78,22 @@ impl LocalStore {
         (Self { path: node.path().to_owned(), scope: Scope::Machine }, node)
     }
 
-    /// Prints whom this store's locks exclude, and whether its disk is unfit: once for each store, or with `each_time` and `--verbose` always.
-    pub(crate) fn report_scope(&self, each_time: bool, report: &Report) {
-        if report.verbose || !report.quiet && (self.is_first_use() || each_time) {
-            report.note("local_only", &self.scope_note());
-            if let Some(system) = self.path.parent().and_then(network_file_system) {
-                report.note(
-                    "network_disk",
-                    &format!("the local store {}; {ON_A_LOCAL_DISK}", on_a_network(&system)),
-                );
-            }
-        }
+    /// The directory that contains the store.
+    pub(crate) fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
     }
 
-    fn scope_note(&self) -> String {
-        match self.scope {
-            Scope::User => format!(
-                "locking for user {} on this machine only; use --machine for all users, or --node, REDSYNC_NODES or /etc/redsync/nodes for \
-                 several machines",
-                user_name(Uid::effective())
-            ),
-            Scope::Machine => {
-                "locking for all users on this machine only; use --node or REDSYNC_NODES for several machines"
-                    .to_owned()
-            }
+    /// Prints whom this store's locks exclude, unless that `is_said`: once for each store, or with `--verbose` always. Warns if its disk
+    /// is unfit.
+    pub(crate) fn report_scope(&self, is_said: bool, report: &Report) {
+        let is_due = report.verbose || !report.quiet && self.is_first_use();
+        if is_due && !is_said {
+            report.note("local_only", &self.scope.note());
+        }
+        if is_due || is_said || report.quiet {
+            let risk = network_file_system(self.directory())
+                .map(|system| format!("the local store {}; {ON_A_LOCAL_DISK}", on_a_network(&system)));
+            risks::report("network_disk", &self.path.to_string_lossy(), risk.as_slice(), report);
         }
     }
 

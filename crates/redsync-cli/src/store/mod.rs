@@ -7,3 +7,4 @@ pub(crate) mod node_list;
 pub(crate) mod nodes;
 pub(crate) mod nodes_file;
 pub(crate) mod origin;
+pub(crate) mod risks;

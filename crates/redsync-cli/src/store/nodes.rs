@@ -6,10 +6,12 @@ use std::path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use redsync::node::{Proposal, SqliteNode, redacted};
-use redsync::{Builder, Error, Lease, LockOptions, Mutex, Redsync};
+use redsync::node::{Node, Proposal, SqliteNode, redacted};
+use redsync::redis::RedisNode;
+use redsync::{Builder, Error, Lease, LockOptions, Mutex, NodeError, Redsync};
 use redsync_proto::Quorum;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::cli::{Global, Switch};
 use crate::report::{Failure, RUN_DOCTOR, Report, millis};
@@ -18,7 +20,8 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::node_list::{self, MACHINE, NODES};
 use crate::store::nodes_file::{self, NodesFile};
 use crate::store::origin::Origin;
-use crate::text::duration;
+use crate::store::risks;
+use crate::text::{duration, variables};
 
 /// The nodes that keep the locks.
 pub(crate) struct Fleet {
@@ -33,6 +36,10 @@ pub(crate) struct Fleet {
     is_local: bool,
     /// How long a majority of several nodes took to answer at the start.
     answer_time: Option<Duration>,
+    /// The addresses as the user has given them.
+    urls: Vec<String>,
+    /// The longest expiry of any client, if the user has set one.
+    pub(crate) max_expiry: Option<Duration>,
 }
 
 /// The environment variable for `--restart-guard`.
@@ -61,10 +68,18 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Adds the file's path to a failure about an address, because the user may not know of the file.
+    /// Adds the file's path and the line to a failure about an address, because the user may not know of the file.
     pub(crate) fn locate(&self, failure: Failure) -> Failure {
         match self {
-            Self::File(_) => failure.with(&format!(" (nodes from {self})")),
+            Self::File(file) => {
+                let is_refused = |url: &str| {
+                    refuse_memory(url).is_err() || Redsync::builder().urls([url]).build().is_err()
+                };
+                match file.first_line_with(is_refused) {
+                    Some(line) => failure.at(&format!("{self}: line {line}")),
+                    None => failure.at(&self.to_string()),
+                }
+            }
             Self::CommandLine | Self::Environment => failure,
         }
     }
@@ -82,11 +97,11 @@ impl fmt::Display for Source {
 
 /// Opens the nodes from the command line, else from the environment, else from the file, else the store on this machine.
 ///
-/// `expects_nodes` is true for a command whose purpose is to coordinate several machines.
+/// `among_machines` is the lock of a command whose purpose is to coordinate several machines.
 pub(crate) async fn open(
     given: &Global,
     owner: Option<&str>,
-    expects_nodes: bool,
+    among_machines: Option<&str>,
     report: &Report,
 ) -> Result<Fleet, Failure> {
     let nodes = nodes(given)?;
@@ -95,7 +110,8 @@ pub(crate) async fn open(
     if let Some(guard) = restart_guard {
         builder = builder.restart_guard(guard);
     }
-    if let Some(expiry) = max_expiry(given)? {
+    let max_expiry = max_expiry(given)?;
+    if let Some(expiry) = max_expiry {
         builder = builder.max_expiry(expiry);
     }
     if switch_from_environment(CONFIRM_GRANTS)? == Some(Switch::On) {
@@ -104,11 +120,17 @@ pub(crate) async fn open(
     if let Some(owner) = owner {
         builder = builder.owner(owner);
     }
+    if let Some(name) = among_machines {
+        let lacks_nodes = matches!(nodes, Nodes::User).then(|| Scope::User.note());
+        // `backup-2026-12-24` and `backup-2026-12-25` are one job.
+        let job = name.replace(|c: char| c.is_ascii_digit(), "");
+        risks::report("local_only", &job, lacks_nodes.as_slice(), report);
+    }
     let (store, node) = match nodes {
         Nodes::Urls(urls, source) => {
             let fleet =
-                open_urls(&urls, &source, builder, report).await.map_err(|failure| source.locate(failure))?;
-            return Ok(Fleet { source: Some(source), ..fleet });
+                open_urls(urls, &source, builder, report).await.map_err(|failure| source.locate(failure))?;
+            return Ok(Fleet { source: Some(source), max_expiry, ..fleet });
         }
         Nodes::Machine => LocalStore::of_this_machine(),
         Nodes::User => {
@@ -117,14 +139,23 @@ pub(crate) async fn open(
             (store, node)
         }
     };
-    store.report_scope(expects_nodes && store.scope == Scope::User, report);
+    store.report_scope(among_machines.is_some() && store.scope == Scope::User, report);
     open_store(store, node, builder)
 }
 
 fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Fleet, Failure> {
     let redsync = builder.nodes(node).build()?;
     let addresses = vec![format!("sqlite://{}", store.path.display())];
-    Ok(Fleet { redsync, addresses, store: Some(store), source: None, is_local: true, answer_time: None })
+    Ok(Fleet {
+        redsync,
+        addresses,
+        store: Some(store),
+        source: None,
+        is_local: true,
+        answer_time: None,
+        urls: Vec::new(),
+        max_expiry: None,
+    })
 }
 
 /// Returns this user's store for a lease that is from there, if the command has only inherited other nodes.
@@ -138,12 +169,12 @@ pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Optio
 }
 
 async fn open_urls(
-    urls: &[String],
+    urls: Vec<String>,
     source: &Source,
     mut builder: Builder,
     report: &Report,
 ) -> Result<Fleet, Failure> {
-    for url in urls {
+    for url in &urls {
         refuse_memory(url)?;
         builder = builder.urls([url]);
     }
@@ -154,8 +185,17 @@ async fn open_urls(
         _ => format!("locking on {size} nodes, of which {} must agree", Quorum::majority_of(size)),
     };
     report.detail("nodes", &format!("{quorum}: {} (from {source})", addresses.join(", ")));
-    let (redsync, is_local) = (builder.build()?, are_files(urls));
-    let mut fleet = Fleet { redsync, addresses, store: None, source: None, is_local, answer_time: None };
+    let (redsync, is_local) = (builder.build()?, are_files(&urls));
+    let mut fleet = Fleet {
+        redsync,
+        addresses,
+        store: None,
+        source: None,
+        is_local,
+        answer_time: None,
+        urls,
+        max_expiry: None,
+    };
     fleet.refuse_duplicates().await?;
     Ok(fleet)
 }
@@ -222,7 +262,7 @@ impl Fleet {
             (Some(Source::CommandLine), _) => format!("{RUN_DOCTOR} with the same --node"),
             // A shell lacks the variables of a crontab, and `doctor` would check the local store.
             (Some(Source::Environment), _) => format!("{RUN_DOCTOR} with the same {NODES}"),
-            (Some(source), _) => format!("; the nodes are from {source}{RUN_DOCTOR}"),
+            (Some(source), _) => format!("{RUN_DOCTOR}; the nodes are from {source}"),
             (None, Some(LocalStore { scope: Scope::Machine, .. })) => format!("{RUN_DOCTOR} with --machine"),
             (None, _) => RUN_DOCTOR.to_owned(),
         })
@@ -241,8 +281,31 @@ impl Fleet {
     /// Warns about nodes that are unfit to hold locks. The answers are known from connecting, so this sends
     /// no request.
     pub(crate) async fn report_health_warnings(&self, report: &Report) {
-        for warning in self.redsync.health_warnings().await.unwrap_or_default() {
-            report.warning("unfit_node", &warning.to_string());
+        let Ok(warnings) = self.redsync.health_warnings().await else { return };
+        let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+        // The parameters of a URL decide about some risks.
+        risks::report("unfit_node", &self.urls.join(" "), &warnings, report);
+    }
+
+    /// True if another server may take the place of a node.
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.urls.iter().any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
+    }
+
+    /// Lets the nodes beyond the majority finish a change to the lock `name`, which would otherwise be missing there for `stays`.
+    ///
+    /// Only time tells a far node from a hung one, so the wait for its connection is in proportion to the harm.
+    pub(crate) async fn reach_far_nodes(&self, name: &str, stays: Duration) {
+        // This sends no request, and completes when each node has connected or failed, or after a second.
+        let connected = self.redsync.health_warnings();
+        if self.size() == 1 || timeout(stays / 40, connected).await.is_err() {
+            return;
+        }
+        let began = Instant::now();
+        let Ok(inspection) = self.redsync.inspect(name).await else { return };
+        if !inspection.nodes().iter().any(|node| matches!(node.answer, Err(NodeError::Timeout { .. }))) {
+            // The change may need further round trips, as to load its script. None takes longer than this look.
+            self.redsync.drain(began.elapsed() * 3).await;
         }
     }
 
@@ -298,6 +361,16 @@ pub(crate) fn restart_guard(given: &Global) -> Result<Option<bool>, Failure> {
 
 /// The command line overrides the environment, and the environment the file. Contradictory variables are an error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
+    match named_nodes(given)? {
+        Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
+            "{source} names {} nodes, and the most is {MAX_NODES}; use three or five",
+            urls.len()
+        ))),
+        nodes => Ok(nodes),
+    }
+}
+
+fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     match (given.nodes.is_empty(), given.machine) {
         (false, true) => return Err(Failure::usage("--machine and --node cannot be used together")),
         (false, false) => {
@@ -400,11 +473,10 @@ fn are_files(urls: &[String]) -> bool {
 }
 
 fn machine_from_environment() -> Result<bool, Failure> {
-    let Some(value) = env::var_os(MACHINE) else { return Ok(false) };
-    match value.to_str() {
-        Some("" | "0") => Ok(false),
+    match variables::read(MACHINE).as_deref() {
+        None | Some("0") => Ok(false),
         Some("1") => Ok(true),
-        _ => Err(Failure::usage(format!("{MACHINE} is {value:?}; it must be 1 or 0"))),
+        Some(value) => Err(Failure::usage(format!("{MACHINE} is {value:?}; it must be 1 or 0"))),
     }
 }
 
@@ -413,19 +485,21 @@ pub(crate) fn max_expiry(given: &Global) -> Result<Option<Duration>, Failure> {
     if given.max_expiry.is_some() {
         return Ok(given.max_expiry);
     }
-    let Some(value) = env::var_os(MAX_EXPIRY).filter(|value| !value.is_empty()) else {
+    let Some(value) = variables::read(MAX_EXPIRY) else {
         return Ok(Inherited::by(given).and_then(|inherited| inherited.max_expiry));
     };
-    let parsed = duration::parse(&value.to_string_lossy());
+    let parsed = duration::parse(&value);
     parsed.map(Some).map_err(|error| Failure::usage(format!("{MAX_EXPIRY}: {error}")))
 }
 
 fn switch_from_environment(variable: &str) -> Result<Option<Switch>, Failure> {
-    let Some(value) = env::var_os(variable).filter(|value| !value.is_empty()) else { return Ok(None) };
-    let value = value.to_string_lossy();
-    let switch = Switch::from_str(&value, false).ok();
+    let Some(value) = variables::read(variable) else { return Ok(None) };
+    let switch = Switch::from_str(&value, true).ok();
     switch.map(Some).ok_or_else(|| Failure::usage(format!("{variable} is {value:?}; it must be on or off")))
 }
+
+/// Each lock asks all nodes, and each node needs an open file.
+const MAX_NODES: usize = 256;
 
 /// A file on a busy disk may take longer than a server.
 pub(crate) const LOCAL_TIMEOUT_FACTOR: f64 = 0.25;

@@ -14,6 +14,8 @@ use redsync::redis::{Finding, Severity};
 use crate::report::Failure;
 use crate::store::node_list;
 use crate::text::lease_text::decoded;
+use crate::text::names::for_shell;
+use crate::text::variables;
 
 /// A file with one address on each line.
 pub(crate) struct NodesFile {
@@ -24,13 +26,30 @@ impl NodesFile {
     /// Returns the file that redsync has to read if nothing else names the nodes.
     pub(crate) fn find() -> Option<Self> {
         match env::var_os(VARIABLE) {
-            Some(path) => (path != "none").then(|| Self { path: path.into() }),
+            Some(path) => {
+                // The name of a file may end in a blank or a quote.
+                let is_exact = path.to_str().is_none() || Path::new(&path).exists();
+                let path = if is_exact { path } else { variables::read(VARIABLE).unwrap_or_default().into() };
+                (path != "none").then(|| Self { path: path.into() })
+            }
             None => may_exist(Path::new(DEFAULT)).then(|| Self { path: DEFAULT.into() }),
         }
     }
 
     /// Returns the addresses, at least one. An error quotes nothing from the file.
     pub(crate) fn read(&self) -> Result<Vec<String>, Failure> {
+        Ok(self.numbered()?.into_iter().map(|(_, address)| address).collect())
+    }
+
+    /// The number of the first line with an address that `is_wanted`.
+    pub(crate) fn first_line_with(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
+        // A second reading of a pipe would wait for its writer.
+        let addresses = self.path.is_file().then(|| self.numbered().ok())??;
+        addresses.into_iter().find(|(_, address)| is_wanted(address)).map(|(line, _)| line)
+    }
+
+    /// The addresses, each with the number of its line.
+    fn numbered(&self) -> Result<Vec<(usize, String)>, Failure> {
         let path = self.path.to_string_lossy();
         let mut bytes = Vec::new();
         if let Err(error) =
@@ -54,13 +73,13 @@ impl NodesFile {
     pub(crate) fn exposed_password(&self, urls: &[String]) -> Option<Finding> {
         let is_public = fs::metadata(&self.path).ok()?.mode() & 0o004 != 0;
         (is_public && urls.iter().any(|url| has_password(url))).then(|| {
-            let path = self.path.display();
+            let (path, word) = (self.path.display(), for_shell(&self.path.to_string_lossy()));
             Finding::new(
                 Severity::Warning,
                 "readable_password",
                 format!("all users can read the passwords in {path}"),
             )
-            .with_fix(format!("give it the group of the users that lock, and chmod 0640 {path}"))
+            .with_fix(format!("give it the group of the users that lock, and chmod 0640 {word}"))
         })
     }
 }
@@ -87,7 +106,7 @@ fn may_exist(path: &Path) -> bool {
     }
 }
 
-fn addresses(bytes: &[u8]) -> Result<Vec<String>, String> {
+fn addresses(bytes: &[u8]) -> Result<Vec<(usize, String)>, String> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(format!("it is longer than {} KiB, so it is no list of nodes", MAX_BYTES / 1024));
     }
@@ -110,7 +129,7 @@ fn addresses(bytes: &[u8]) -> Result<Vec<String>, String> {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
         }
         let found = node_list::split(line).map_err(|reason| format!("line {number}: {reason}"))?;
-        addresses.extend(found.into_iter().map(str::to_owned));
+        addresses.extend(found.into_iter().map(|address| (number, address.to_owned())));
     }
     if addresses.is_empty() {
         return Err("it names no node; write one URL on each line, such as redis://HOST".to_owned());

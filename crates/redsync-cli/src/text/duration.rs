@@ -2,12 +2,25 @@
 
 use std::time::Duration;
 
+use crate::text::lease_text::bare;
+
 /// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is ambiguous. Blanks, capital letters and the
 /// wide characters of East Asian keyboards are accepted.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     match parse_or_zero(text)? {
         Duration::ZERO => Err("zero is not allowed; the minimum is 1ms".into()),
         duration => Ok(duration),
+    }
+}
+
+/// Like [`parse_or_zero`], but a number alone means seconds, as in flock(1).
+pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
+    let number: String = bare(text).chars().map(narrow).collect();
+    match number.contains(|c: char| c.is_ascii_digit())
+        && number.chars().all(|c| c.is_ascii_digit() || c == '.')
+    {
+        true => parse_or_zero(&format!("{number}s")),
+        false => parse_or_zero(text),
     }
 }
 
@@ -77,7 +90,7 @@ const SPELLING: &str = "write 500ms, 8s, 1.5s, 10m, 1h or 1m30s";
 /// Multiplies a decimal number by a unit in nanoseconds. Ignores digits beyond the nanosecond.
 fn times(number: &str, nanos: u64) -> Option<Duration> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let whole: u64 = whole.parse().ok()?;
+    let whole: u64 = if whole.is_empty() && !fraction.is_empty() { 0 } else { whole.parse().ok()? };
     let digits: String = fraction.chars().chain(std::iter::repeat('0')).take(9).collect();
     let billionths: u64 = if fraction.bytes().all(|b| b.is_ascii_digit()) {
         digits.parse().ok()?
@@ -109,6 +122,18 @@ mod tests {
         assert_eq!(parse_or_zero("0s"), Ok(Duration::ZERO));
         for text in ["90 s", "90S", " 1m 30s ", "1 m 30 s", "1m30S", "９０ｓ", "90\u{a0}s", "0.025H"] {
             assert_eq!(millis(text), Ok(90_000), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_wait_may_be_bare_seconds() {
+        for (text, millis) in
+            [("5", 5_000), (".5", 500), ("0", 0), ("2.", 2_000), (" 1.5\r", 1_500), ("1m", 60_000)]
+        {
+            assert_eq!(parse_wait(text), Ok(Duration::from_millis(millis)), "{text:?}");
+        }
+        for text in ["", ".", "1.2.3", "1m30", "-1", "1,5"] {
+            assert!(parse_wait(text).is_err(), "{text:?}");
         }
     }
 

@@ -3,3 +3,5 @@
 pub(crate) mod duration;
 pub(crate) mod lease_text;
 pub(crate) mod names;
+pub(crate) mod variables;
+pub(crate) mod wording;

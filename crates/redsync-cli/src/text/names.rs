@@ -10,17 +10,22 @@ use crate::text::lease_text::bare;
 /// `name` as text that works as input: at a terminal as one word of a shell, else as it is. A name with hidden characters is a word of a
 /// shell everywhere, because it would break the line or change the terminal.
 pub(crate) fn shown(name: &str) -> String {
-    if name.chars().any(is_hidden) {
-        return format!("$'{}'", name.chars().map(escaped).collect::<String>());
+    if name.chars().any(is_hidden) || io::stdout().is_terminal() { for_shell(name) } else { name.to_owned() }
+}
+
+/// `text` as one word of a shell. Every name and path in a suggested command goes through this.
+pub(crate) fn for_shell(text: &str) -> String {
+    match text.chars().any(is_hidden) {
+        true => format!("$'{}'", text.chars().map(escaped).collect::<String>()),
+        false => quoted(text),
     }
-    if io::stdout().is_terminal() { quoted(name) } else { name.to_owned() }
 }
 
 /// `name` in quotes, if a shell would split or change it.
 fn quoted(name: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+,".contains(c);
     match () {
-        () if name.chars().all(is_plain) => name.to_owned(),
+        () if !name.is_empty() && name.chars().all(is_plain) => name.to_owned(),
         () if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) => format!("\"{name}\""),
         () => format!("'{}'", name.replace('\'', r"'\''")),
     }

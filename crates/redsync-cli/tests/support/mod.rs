@@ -195,6 +195,13 @@ pub(crate) struct Outcome {
     pub(crate) took: Duration,
 }
 
+impl Outcome {
+    /// stderr with each message on one line: its cause, a semicolon, and its remedy.
+    pub(crate) fn said(&self) -> String {
+        self.stderr.replace("\n  ", "; ")
+    }
+}
+
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { status, stdout, stderr, took, .. } = self;

@@ -81,10 +81,29 @@ impl LockName {
     }
 
     fn part(&self, part: &str) -> Result<Self, InvalidOption> {
-        Self::new(match self.has_hash_tag() {
+        let text = match self.has_hash_tag() {
             true => format!("{self}{AFTER_TAGGED}{part}"),
             false => format!("{{{self}{AFTER_NAME}{part}"),
-        })
+        };
+        self.derive(text, "for a semaphore")
+    }
+
+    /// The name `text`, which contains this one. A refusal for its length speaks of this name, and of the `purpose`.
+    ///
+    /// # Errors
+    ///
+    /// As [`new`](Self::new).
+    #[doc(hidden)]
+    pub fn derive(&self, text: impl AsRef<str>, purpose: &str) -> Result<Self, InvalidOption> {
+        let bytes = self.0.len();
+        match text.as_ref().len().checked_sub(Self::MAX_BYTES) {
+            Some(excess @ 1..) => {
+                let reason =
+                    format!("it has {bytes} bytes; {purpose}, the most is {}", bytes.saturating_sub(excess));
+                Err(InvalidOption::new("name", reason))
+            }
+            _ => Self::new(text),
+        }
     }
 }
 

@@ -289,7 +289,7 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// May be dropped at any point. That does not release the lock: it expires unless a process adopts it.
     pub async fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
-        let settings = self.settings_for(lease)?;
+        let settings = self.settings_for(lease, self.options.clone())?;
         F::of(lease.fence())?;
         if lease.token().is_shared() != self.is_shared {
             let reason = match self.is_shared {
@@ -326,7 +326,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// If dropped midway, some nodes may have released the lock and others not.
     pub async fn release(&self, lease: &Lease) -> Result<(), Error> {
-        let settings = self.settings_for(lease)?;
+        // Without the guard, the longest expiry does not apply: a release counts no grants.
+        let settings = self.settings_for(lease, self.options.clone().restart_guard(false))?;
         let leases =
             LeaseSet::new(Arc::clone(&self.redsync.core), settings.config_for(lease.token().clone(), None));
         self.redsync.core.attend_caller()?;
@@ -345,6 +346,11 @@ impl<F: MaybeFence> Mutex<F> {
         self.checked(self.options.clone()).map(Arc::new)
     }
 
+    /// The settings of a call that takes no lease. The longest expiry does not apply to it.
+    pub(crate) fn settings_without_lease(&self) -> Result<Settings, Error> {
+        self.checked(self.options.clone().restart_guard(false))
+    }
+
     /// The settings of this lock, with `options` in place of its own.
     pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
         let mut settings = Settings::new(self.checked_name()?.clone(), options, &self.redsync.core.defaults)?;
@@ -353,8 +359,7 @@ impl<F: MaybeFence> Mutex<F> {
     }
 
     /// The settings, if `lease` is of this lock.
-    fn settings_for(&self, lease: &Lease) -> Result<Arc<Settings>, Error> {
-        let mut options = self.options.clone();
+    fn settings_for(&self, lease: &Lease, mut options: LockOptions) -> Result<Arc<Settings>, Error> {
         options.lock_delay = options.lock_delay.or(Some(lease.lock_delay()));
         let settings = Arc::new(self.checked(options)?);
         if settings.name != *lease.name() {

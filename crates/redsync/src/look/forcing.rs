@@ -33,7 +33,7 @@ impl Mutex {
     ///
     /// May be dropped at any point. The holder may then hear of the request, or not.
     pub async fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
-        let lock = self.settings()?.name.clone();
+        let lock = self.settings_without_lease()?.name;
         let holders = match is_read(holder) {
             true => self.redsync.inspect(&lock).await?.readers(),
             false => vec![holder.clone()],
@@ -80,7 +80,7 @@ impl Mutex {
     ///
     /// If the future is dropped, some nodes may have released the lock and others not.
     pub async fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
-        let name = self.settings()?.name.clone();
+        let name = self.settings_without_lease()?.name;
         if !is_read(holder) {
             // Refuses a token before it sends anything.
             sendable_token(holder)?;
@@ -109,7 +109,7 @@ impl Mutex {
         inspection: &Inspection,
         stale_from: Option<Fence>,
     ) -> Result<(), Error> {
-        let (settings, token) = (self.settings()?, sendable_token(holder)?);
+        let (settings, token) = (self.settings_without_lease()?, sendable_token(holder)?);
         // The extension only raises the counter. It must not shorten the lease, because the release may fail.
         let nodes = inspection.nodes().iter();
         let leases =

@@ -81,9 +81,10 @@ impl RedisNode {
             // Another server has to take its place, so nothing else matters.
             findings.push(wrong);
         } else {
-            findings.extend(self.obstacle(&name).await?);
-            findings.extend(slowness(round_trip, expiry));
-            findings.extend(self.cautious_path(&name, &info));
+            let obstacle = self.obstacle(&name).await?;
+            // A refusal may have ended the connection, and with it what the server had proved.
+            let cautious = self.cautious_path(&name, &info).filter(|_| obstacle.is_none());
+            findings.extend([obstacle, slowness(round_trip, expiry), cautious].into_iter().flatten());
             if !self.may_fail_over() {
                 findings.extend(unguarded_failover(&info));
             }

@@ -1,0 +1,11 @@
+//! The variables that users set, as env files and editors leave them.
+
+use std::env;
+
+use crate::text::lease_text::bare;
+
+/// The value of a variable, without blanks, quotes and byte order marks around it. `None` if nothing else is there.
+pub(crate) fn read(name: &str) -> Option<String> {
+    let value = env::var_os(name)?;
+    Some(bare(&value.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
+}

@@ -1,0 +1,111 @@
+//! The shape of a message on stderr: long input is cut, and the remedy has a line of its own.
+
+/// `message` with only the start of each long word and each long quotation.
+pub(crate) fn shortened(message: &str) -> String {
+    let mut text = String::new();
+    for piece in pieces(message) {
+        text.push_str(&start_of(piece));
+        if piece.starts_with('"') && is_long(piece) {
+            text.push('"');
+        }
+    }
+    // Long input with blanks and without quotes. The remedy is at the end.
+    match (text.char_indices().nth(MESSAGE), text.char_indices().nth_back(MESSAGE / 4)) {
+        (Some(_), Some((end, _))) => {
+            format!("{}… {}", text.chars().take(MESSAGE / 2).collect::<String>(), &text[end..])
+        }
+        _ => text,
+    }
+}
+
+/// `input`, or its start if it is long.
+pub(crate) fn start_of(input: &str) -> String {
+    match is_long(input) {
+        true => input.chars().take(START).chain(['…']).collect(),
+        false => input.to_owned(),
+    }
+}
+
+pub(crate) fn is_long(input: &str) -> bool {
+    input.chars().nth(LONG).is_some()
+}
+
+/// Splits `message` into its cause and its remedy.
+///
+/// All messages, also the library's, have the form "cause; remedy", and the remedy begins with a verb.
+pub(crate) fn cause_and_remedy(message: &str) -> (&str, Option<&str>) {
+    let mut at = 0;
+    for piece in pieces(message) {
+        at += piece.len();
+        let rest = message[at..].strip_prefix(' ').filter(|_| piece.ends_with(';'));
+        if rest.and_then(|rest| rest.split([' ', ':']).next()).is_some_and(|word| VERBS.contains(&word)) {
+            return (&message[..at - 1], rest);
+        }
+    }
+    (message, None)
+}
+
+/// Splits `text` into quotations as Rust writes them, single blanks, and the words between these.
+fn pieces(mut text: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let first = text.chars().next()?;
+        let end = match first {
+            ' ' => 1,
+            '"' => end_of_quotation(text).unwrap_or(text.find(' ').unwrap_or(text.len())),
+            _ => text.find([' ', '"']).unwrap_or(text.len()),
+        };
+        let (piece, rest) = text.split_at(end);
+        text = rest;
+        Some(piece)
+    })
+}
+
+fn end_of_quotation(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    text.char_indices().skip(1).find_map(|(at, c)| {
+        let ends = c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        ends.then_some(at + 1)
+    })
+}
+
+/// The words with which a remedy begins.
+const VERBS: &[&str] = &[
+    "add", "ask", "check", "choose", "convert", "correct", "create", "delete", "divide", "give", "install",
+    "list", "make", "name", "pass", "permit", "put", "raise", "release", "remove", "repeat", "run", "set",
+    "start", "to", "unset", "use", "wait", "write",
+];
+
+/// In characters: the longest word or quotation, what remains of a longer one, and the longest message.
+const LONG: usize = 256;
+const START: usize = 60;
+const MESSAGE: usize = 2_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remedy_begins_at_a_verb_outside_of_quotations() {
+        assert_eq!(
+            cause_and_remedy("it is empty; write 8s; use 9s"),
+            ("it is empty", Some("write 8s; use 9s"))
+        );
+        assert_eq!(cause_and_remedy(r#"lock "a"; add: +get"#), (r#"lock "a""#, Some("add: +get")));
+        for whole in [r#"lock "a\"; use b" is taken"#, "it has 2000 bytes; the most is 1024", "a;", "é; "] {
+            assert_eq!(cause_and_remedy(whole), (whole, None));
+        }
+    }
+
+    #[test]
+    fn only_the_start_of_long_input_remains() {
+        for input in ["é".repeat(9_000), "a b".repeat(9_000), "\"\\".repeat(9_000)] {
+            let quoted = shortened(&format!("{input:?} is no unit; write 8s"));
+            assert!(quoted.chars().count() < 100 && quoted.ends_with("…\" is no unit; write 8s"), "{quoted}");
+            let bare = shortened(&format!("cannot read {input} here; write 8s"));
+            assert!(bare.chars().count() < MESSAGE && bare.ends_with("here; write 8s"), "{bare}");
+        }
+        let short = r#"lock "a  b" is held by it's "x"#;
+        assert_eq!(shortened(short), short);
+    }
+}

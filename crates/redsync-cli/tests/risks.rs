@@ -1,0 +1,32 @@
+//! With `--quiet`, redsync names a lasting risk the first time, and again when it changes.
+
+use crate::support::Machine;
+use redsync_testkit::RedisServer;
+
+#[test]
+fn a_quiet_command_names_a_servers_risk_when_it_is_new() {
+    let server = RedisServer::builder().config("maxmemory", "100mb").start();
+    let machine = Machine::with_nodes([&server]);
+    let said = |options: &str| machine.run_sh(options, "true").stderr;
+    for policy in ["allkeys-lru", "volatile-lru", "noeviction", "volatile-lru"] {
+        server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
+        let is_risk = policy != "noeviction";
+        assert_eq!(said("-q job").contains(policy), is_risk, "{policy}");
+        assert_eq!((said("-q job"), said("-q other")), (String::new(), String::new()), "{policy}");
+        assert_eq!(said("job").contains(policy), is_risk, "{policy}");
+        assert_eq!(machine.redsync(["doctor", "-q"]).stdout.contains(policy), is_risk, "{policy}");
+    }
+}
+
+#[test]
+fn missing_nodes_are_a_risk_for_once_and_lead_but_not_for_run() {
+    let (server, machine) = (RedisServer::start(), Machine::new());
+    let warns = |line: &str| machine.redsync(line.split(' ')).stderr.contains("this machine only");
+    assert!(!warns("run -q job true"));
+    for command in ["once -q --every 1h dump", "lead -q --once scheduler"] {
+        assert!(warns(&format!("{command}-24 true")), "{command}");
+        assert!(!warns(&format!("{command}-25 true")), "{command}");
+        assert!(!warns(&format!("{command}-25 --node {} true", server.url())), "{command}");
+        assert!(warns(&format!("{command}-26 true")), "the nodes are missing again: {command}");
+    }
+}
