@@ -192,7 +192,7 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                 assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
                 assert!(outcome.stderr.contains(" is no number, or at its end"), "{outcome}");
                 assert!(servers.iter().any(|server| outcome.stderr.contains(&server.url())), "{outcome}");
-                let advice = format!("(if the value of {counter} is junk, delete that key: ");
+                let advice = format!("\n  delete the key '{counter}' if its value is junk");
                 assert!(outcome.stderr.contains(&advice), "{outcome}");
                 assert!(outcome.took < SOON, "{outcome}");
             }

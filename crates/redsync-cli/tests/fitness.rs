@@ -101,7 +101,7 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     let text = machine.redsync(["status", "backup"]);
     assert_eq!(text.code, Some(0), "{text}");
     assert!(
-        text.stdout.starts_with("backup is free, but cannot be taken yet: restarted nodes do not vote\n"),
+        text.stdout.starts_with("backup is free, but cannot be taken yet: too few nodes vote\n"),
         "{text}"
     );
     for server in &servers {

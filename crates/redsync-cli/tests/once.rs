@@ -109,7 +109,7 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     };
     let refused = once("");
     assert_eq!((refused.code, refused.stdout.as_str()), (Some(69), ""), "{refused}");
-    assert!(refused.stderr.contains("--unknown run runs it now, --unknown skip does not"), "{refused}");
+    assert!(refused.stderr.contains("pass --unknown run to run it now, or --unknown skip"), "{refused}");
     let skipped = once("--unknown skip --skipped 9");
     assert_eq!((skipped.code, skipped.stdout.as_str()), (Some(9), ""), "{skipped}");
     assert!(skipped.stderr.contains("the nodes may have forgotten that it has run"), "{skipped}");

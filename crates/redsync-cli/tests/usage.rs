@@ -19,8 +19,8 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("run -c true", "<NAME>"),
         ("run -- true", "there is no lock name before `--`; write `redsync run NAME -- true …`"),
         ("run --try -- true -f x", "there is no lock name before `--`"),
-        ("run backup", "there is no command to run under lock 'backup'; write `redsync run backup COMMAND`"),
-        ("run backup --", "there is no command to run under lock 'backup'"),
+        ("run backup", "there is no command to run under lock \"backup\"; write `redsync run backup COMMAND`"),
+        ("run backup --", "there is no command to run under lock \"backup\""),
         ("run backup -c", "a value is required for '--command <TEXT>'"),
         ("run backup -c true false", "'false' follows the lock's name, but -c TEXT is the whole command"),
         ("run -c true backup -- false", "-c TEXT is the whole command"),
@@ -65,7 +65,8 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         assert!(outcome.said().contains(said), "{arguments}: {outcome}");
         assert!(outcome.stderr.starts_with("redsync: "), "{arguments}: {outcome}");
         assert_eq!(outcome.stdout, "", "{arguments}: {outcome}");
-        let lines = outcome.said().lines().filter(|line| !line.contains("this machine only")).count();
+        let said = outcome.said();
+        let lines = said.lines().filter(|line| !line.contains("this machine only")).count();
         assert_eq!(lines, 1, "{arguments}: {outcome}");
     }
     let nameless = machine.redsync(["run", "", "--", "true"]);

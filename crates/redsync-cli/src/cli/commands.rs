@@ -32,21 +32,24 @@ pub(crate) enum Command {
     ///
     /// Start the same line on all machines, for example from cron. One of them runs the command, as `run` does,
     /// under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
-    /// fails or its machine crashes, the next one runs it.
+    /// fails or its machine crashes, the next one runs it. Without --wait, a waiter exits with 75 after a whole period.
     ///
-    /// The command is due a period after its last run began. It is also due after two thirds of a period, if nobody has
+    /// Set --every to the shortest gap between two planned starts. For an uneven schedule, put the date into the name. A command that
+    /// exits with 0 counts as done, even after SIGTERM. The servers need persistence.
+    ///
+    /// The command is due a period after the call that last ran it. It is also due after more than two thirds of a period, if nobody has
     /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
     /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
     ///
     /// The command finds the time that it was started for in REDSYNC_SCHEDULED.
     /// Two runs that are less than a period apart may have the same.
     ///
-    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync ls 'NAME:done:*'` shows
-    /// who ran it. `redsync unlock --force` with such a name lets it run again.
+    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync status NAME` shows
+    /// who ran it, and `redsync ls 'NAME:done:*'` the mark. `redsync unlock --force` with such a name lets it run again.
     ///
     /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
-    /// of a period, unless --unknown says what to do. After that, the command may run again early.
-    /// Without nodes, the marks end when the machine restarts, and each run says that it covers this machine only.
+    /// of a period, unless --unknown says what to do. After that, the command may run again early; redsync says so.
+    /// Without nodes, the marks end when the machine restarts, and redsync says that it covers this machine only.
     #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
                                 redsync once [OPTIONS] --every DUR NAME -c TEXT",
               mut_arg("shared", |shared| shared.hide(true)), mut_arg("exclusive", |exclusive| exclusive.hide(true)),
@@ -80,9 +83,9 @@ pub(crate) enum Command {
     /// redsync refuses this with exit code 64. With --wait, it waits and exits with 75. If the enclosing
     /// command does not wait for the process, unset REDSYNC_HELD and REDSYNC_TOKEN to allow the wait.
     ///
-    /// redsync forwards signals to the command's process group. If redsync stops (Ctrl-Z, SIGTSTP), it stops
-    /// the command too, and does not renew the lock meanwhile. If the lock is lost when redsync continues, it
-    /// ends the command at once.
+    /// redsync forwards signals to the command. After TERM, INT, HUP or QUIT, it keeps the lock until all of the command's
+    /// processes have ended. If redsync stops (Ctrl-Z, SIGSTOP), nothing renews the lock, and the command is stopped before it
+    /// expires. If the lock is lost when redsync continues, it ends the command at once.
     ///
     /// If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM (on
     /// Linux; elsewhere they continue without the lock). Shortly before the lock expires, a second process of
@@ -96,10 +99,10 @@ pub(crate) enum Command {
     /// redsync can be the first process of a container. It reaps orphans and forwards signals, so it needs no
     /// init such as tini.
     ///
-    /// The lock does not cover processes that the command leaves in the background when it ends, or that
+    /// The lock does not cover processes that the command leaves in the background when it ends by itself, or that
     /// another service starts for it (docker, at, systemd-run). Without Linux or /proc, it also does not
     /// cover other process groups (setsid, a shell with job control). Nothing ends the command if both
-    /// processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger).
+    /// processes of redsync are killed or stopped.
     #[command(override_usage = "redsync run [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
                                 redsync run [OPTIONS] NAME -c TEXT")]
     Run(RunArgs),
@@ -188,7 +191,7 @@ pub(crate) enum Command {
     ///
     /// redsync prints a line for each lock that one client holds on a majority of nodes: the name, the holder,
     /// the time since its request, the time left, the latest fence, and the waiters. -v adds locks that no
-    /// client holds on a majority.
+    /// client holds on a majority. The marks of `once` show only with --all, -v, --json, or a pattern that contains `:done`.
     ///
     /// The pattern follows Redis: * matches any text, ? one byte, [ab] one of these bytes, and \ quotes the
     /// next character. Quote the pattern for the shell.
@@ -200,6 +203,8 @@ pub(crate) enum Command {
     ///
     /// The holder's token tells when the holder requested the lock, by its own clock. If it had to wait, it
     /// has held the lock for less long. Other libraries do not provide this time.
+    ///
+    /// For a job of `once`, redsync also says when it last ran, except with --json or --exit-code.
     ///
     /// With --json, `state` is free, held, withheld (free, but restarted nodes do not vote yet), contended
     /// (not free, but no client has a majority), or unknown.

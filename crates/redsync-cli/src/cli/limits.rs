@@ -7,7 +7,7 @@ use redsync::node::Payload;
 use redsync::{Error, LockName};
 
 use crate::cli::commands::Command;
-use crate::cli::options::{AcquireArgs, RunArgs};
+use crate::cli::options::{AcquireArgs, LeadArgs, OnceArgs, RunArgs};
 use crate::report::Failure;
 
 pub(crate) fn check(command: &Command) -> Result<(), Failure> {
@@ -17,8 +17,11 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
         }
     }
     match command {
-        Command::Run(run) => slots(run).map_err(Failure::from),
-        Command::Hold(hold) => max_hold(hold.max_hold, &hold.lock.acquire),
+        Command::Run(run) | Command::Lead(LeadArgs { run, .. }) | Command::Once(OnceArgs { run, .. }) => {
+            slots(run)?;
+            max_hold(run.max_hold, run.at_least, &run.acquire)
+        }
+        Command::Hold(hold) => max_hold(hold.max_hold, None, &hold.lock.acquire),
         Command::Ask(ask) if ask.reason.len() > Payload::MAX_BYTES => Err(Failure::usage(format!(
             "invalid reason: it has {} bytes; the most is {}",
             ask.reason.len(),
@@ -35,13 +38,20 @@ fn slots(run: &RunArgs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a limit that is shorter than the first lease.
-pub(crate) fn max_hold(max_hold: Option<Duration>, args: &AcquireArgs) -> Result<(), Failure> {
+/// Refuses a limit that is shorter than the first lease, or than `--at-least`.
+fn max_hold(
+    max_hold: Option<Duration>,
+    at_least: Option<Duration>,
+    args: &AcquireArgs,
+) -> Result<(), Failure> {
     let expiry = args.expiry();
-    match max_hold.filter(|max_hold| *max_hold < expiry) {
-        Some(max_hold) => Err(Failure::usage(format!(
+    match (max_hold, at_least) {
+        (Some(max_hold), _) if max_hold < expiry => Err(Failure::usage(format!(
             "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
         ))),
-        None => Ok(()),
+        (Some(max_hold), Some(at_least)) if max_hold < at_least => {
+            Err(Failure::usage(format!("--max-hold {max_hold:?} is shorter than --at-least {at_least:?}")))
+        }
+        _ => Ok(()),
     }
 }

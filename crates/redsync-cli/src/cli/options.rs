@@ -124,7 +124,7 @@ pub(crate) struct RunArgs {
     /// --max-hold. The command can then save its state. SIGTERM follows when a sixth is left, unless a later
     /// renewal succeeds. A lock can also be lost without this warning.
     ///
-    /// TERM, INT, QUIT and HUP go to the command's whole process group, the others to the command alone.
+    /// TERM, INT, QUIT and HUP go to all processes of the command, the others to the command alone.
     #[arg(long, value_name = "SIG", value_parser = signals::parse)]
     pub(crate) warn_signal: Option<Signal>,
     /// Run `sh -c TEXT` instead of COMMAND
@@ -165,7 +165,7 @@ pub(crate) struct LeadArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct OnceArgs {
-    /// How often the command runs, in whole seconds. Use the same on all machines
+    /// The shortest gap between two planned starts, in whole seconds
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) every: Duration,
     /// Mark the command before it runs, so that it is never repeated

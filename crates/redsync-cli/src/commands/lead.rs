@@ -14,7 +14,7 @@ use crate::commands::run::{Ended, exit, release, run_under, watcher};
 use crate::exit::Exit;
 use crate::process::ending::EndResult;
 use crate::process::orphans::Orphans;
-use crate::process::run_lock::{MaxHold, RunLock};
+use crate::process::run_lock::RunLock;
 use crate::process::signals::Signals;
 use crate::process::terminal::restore_signal_mask;
 use crate::report::{Failure, Report};
@@ -126,7 +126,7 @@ impl LeadArgs {
         if self.run.at_least.is_some() {
             return Err(Failure::usage("--at-least is for `run`: the next candidate leads at once"));
         }
-        MaxHold::check(&self.run)
+        Ok(())
     }
 }
 

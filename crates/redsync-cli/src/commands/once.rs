@@ -14,7 +14,7 @@ use crate::cli::OnceArgs;
 use crate::commands::run::{exit, release, run_under, watcher};
 use crate::exit::Exit;
 use crate::process::orphans::Orphans;
-use crate::process::run_lock::{MaxHold, RunLock};
+use crate::process::run_lock::RunLock;
 use crate::process::signals::Signals;
 use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::held;
@@ -30,7 +30,6 @@ pub(crate) async fn once(
     report: &Report,
 ) -> Result<Exit, Failure> {
     let run = &args.run;
-    MaxHold::check(run)?;
     for (is_given, why) in [
         (
             run.at_least.is_some(),
@@ -150,7 +149,7 @@ fn left_to_next_period(args: &OnceArgs) -> Failure {
         "taken",
         format!("{name:?} is not done, and its lock was taken for a whole period of {period}"),
     )
-    .advising("; this call leaves the job to the next one: pass --wait to wait longer")
+    .advising(", so this call leaves the job to the next one; pass --wait to wait longer")
 }
 
 /// Explains `error`. Nodes that lost their data get one sentence together.
@@ -174,7 +173,7 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
     let (name, wait) = (&args.run.name, in_words(*wait));
     failure
         .saying(format!("{name:?} does not run for another {wait}: {nodes} are new, restarted or took over"))
-        .advising("; they may have forgotten that the command has run: --unknown run runs it now, --unknown skip does not")
+        .advising(", so they may have forgotten that the command has run; pass --unknown run to run it now, or --unknown skip")
 }
 
 /// Says why the command does not run.

@@ -19,7 +19,7 @@ use crate::process::ending::{EndResult, Ending, end};
 use crate::process::group::named;
 use crate::process::job::{Action, Cause, Job};
 use crate::process::orphans::Orphans;
-use crate::process::run_lock::{MaxHold, RunLock, cause, until_left};
+use crate::process::run_lock::{RunLock, cause, until_left};
 use crate::process::signals::{JobSignals, Signals};
 use crate::process::watch::Watcher;
 use crate::report::{Failure, Report, with_next_step};
@@ -32,7 +32,6 @@ pub(crate) async fn run(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    MaxHold::check(args)?;
     if args.acquire.shared && !args.and.is_empty() {
         return Err(Failure::usage("--shared takes one lock; it cannot be used with --and"));
     }

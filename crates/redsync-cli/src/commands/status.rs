@@ -114,7 +114,7 @@ fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
     let mut text = match (State::of(inspection, withheld), inspection.holder()) {
         (_, Some(holder)) => format!("{name} is {}{fence}", held::in_words_of(&holder)),
         (State::Withheld, _) => {
-            format!("{name} is free, but cannot be taken yet: restarted nodes do not vote")
+            format!("{name} is free, but cannot be taken yet: too few nodes vote")
         }
         (State::Free, _) => format!("{name} is free"),
         (State::Unknown, _) if total == 1 => format!("{name}: state unknown, the only node failed"),
@@ -154,7 +154,9 @@ fn vote_in_text(vote: Option<Vote>) -> String {
         Some(Vote::For(time)) => {
             format!("; restarted, does not vote for another {}", in_words(time))
         }
-        Some(Vote::UnknownUptime) => "; does not vote, because its uptime is unknown".to_owned(),
+        Some(Vote::UnknownUptime) => {
+            "; does not vote, because it refuses writes or hides its uptime".to_owned()
+        }
     }
 }
 

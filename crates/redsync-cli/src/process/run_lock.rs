@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::cli::{OnLost, RunArgs};
 use crate::process::watch::Watcher;
-use crate::report::{Failure, Report, with_next_step};
+use crate::report::{Report, with_next_step};
 
 /// The lock that a command runs under, or several locks.
 pub(crate) struct RunLock<'a> {
@@ -122,20 +122,6 @@ pub(crate) struct MaxHold {
 }
 
 impl MaxHold {
-    /// Refuses a limit that is shorter than the first lease, or than `--at-least`.
-    pub(crate) fn check(args: &RunArgs) -> Result<(), Failure> {
-        let expiry = args.acquire.expiry();
-        match (args.max_hold, args.at_least) {
-            (Some(max_hold), _) if max_hold < expiry => Err(Failure::usage(format!(
-                "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
-            ))),
-            (Some(max_hold), Some(at_least)) if max_hold < at_least => Err(Failure::usage(format!(
-                "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     /// Starts the limit of a lock that was just acquired.
     fn from_now(length: Duration) -> Self {
         Self { length, end: SystemClock.now() + length }
