@@ -30,7 +30,7 @@ fn a_line_without_a_subcommand_is_told_of_run() {
     for line in ["backup ./backup.sh", "-n backup ./backup.sh -v", "-w 5 backup -c true"] {
         let outcome = machine.redsync(line.split(' '));
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("`redsync run backup COMMAND`"), "{outcome}");
+        assert!(outcome.stderr.contains("`redsync run [OPTIONS] backup COMMAND`"), "{outcome}");
     }
     assert!(machine.redsync(["stauts", "backup"]).stderr.contains("status"));
 }

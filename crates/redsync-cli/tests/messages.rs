@@ -72,7 +72,7 @@ fn a_suggested_command_quotes_the_name() {
     for (words, word) in [
         (&["run", name][..], "`redsync run 'a $(touch x)' COMMAND`"),
         (&["run", "--", name], "NAME -- 'a $(touch x)' "),
-        (&[name, "true"], "`redsync run 'a $(touch x)' COMMAND`"),
+        (&[name, "true"], "`redsync run [OPTIONS] 'a $(touch x)' COMMAND`"),
         (&["ask", name], " '{a $(touch x)}:redsync:slot:0' "),
     ] {
         let outcome = machine.redsync(words);
@@ -133,6 +133,18 @@ fn a_refusal_quotes_only_the_start_of_long_input() {
                 outcome.code != Some(0) && (20..400).contains(&outcome.stderr.len()),
                 "{line}: {outcome}"
             );
+        }
+    }
+}
+
+#[test]
+fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
+    let machine = Machine::new();
+    for password in ["hunter\"2", "hunter\\2", "hunter'$2", &"hunter".repeat(99)] {
+        let url = format!("redis://:{password}@127.0.0.1:1");
+        for line in ["X status job", "run X", "run job -c true X", "run -- X job"] {
+            let outcome = machine.redsync(line.split(' ').map(|word| word.replace('X', &url)));
+            assert!(outcome.code == Some(64) && !outcome.stderr.contains("hunter"), "{line}: {outcome}");
         }
     }
 }

@@ -133,15 +133,6 @@ fn a_refusal_that_is_certain_comes_at_once() {
 }
 
 #[test]
-fn wait_outlasts_the_doubt_of_new_servers() {
-    let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
-    let words = "once --wait 1m --every 6s --expiry 500ms --timeout-factor 0.9 backup echo ran";
-    let outcome = machine.redsync(words.split_whitespace());
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "ran\n"), "{outcome}");
-}
-
-#[test]
 fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
@@ -232,4 +223,15 @@ fn once_needs_a_period_in_whole_seconds() {
 fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
     let outcome = Machine::new().redsync(["once", "--evry", "24h", "job", "true"]);
     assert!(outcome.stderr.contains("'--every'") && outcome.stderr.contains("once --help"), "{outcome}");
+}
+
+#[test]
+fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
+    let servers = redsync_testkit::servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let outcome = machine.redsync("once --every 2400h --wait 2400h job echo ran".split(' '));
+    assert_eq!((outcome.code, &*outcome.stdout), (Some(69), ""), "{outcome}");
+    // A short doubt ends within the wait, or with its period. The run is a guess either way.
+    let outcome = machine.redsync("once -q --every 9s --expiry 5s job echo ran".split(' '));
+    assert!(outcome.stdout == "ran\n" && outcome.stderr.contains("may have run already"), "{outcome}");
 }

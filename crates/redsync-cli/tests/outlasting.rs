@@ -296,3 +296,53 @@ fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
     assert_eq!(outcome.code, Some(73), "{outcome}");
     assert!(outcome.stderr.contains("ProcSubset=pid"), "{outcome}");
 }
+
+#[test]
+fn a_worker_keeps_the_lock_whichever_signal_ends_its_script() {
+    for signal in ["PIPE", "USR1", "ALRM"] {
+        let machine = Machine::new();
+        let outcome = machine.run_sh("-q job", &format!("(sleep 0.5; echo done > work) & kill -{signal} $$"));
+        assert_eq!(machine.read("work"), "done\n", "{signal}: {outcome}");
+    }
+}
+
+#[test]
+fn a_script_that_ends_its_own_group_leaves_no_daemon_with_the_lock() {
+    let script = "setsid sh -c 'echo > up; exec sleep 60' & until [ -s up ]; do sleep 0.02; done; kill 0";
+    let outcome = Machine::new().run_sh("-q job", script);
+    assert!(outcome.took < SOON, "{outcome}");
+}
+
+/// The trap counts its signals, and lives long enough for a second one.
+#[test]
+fn the_command_of_an_inner_redsync_gets_one_sigterm() {
+    let machine = Machine::new();
+    let script = "trap 'echo term >> log' TERM; echo > up; sleep 60 & wait; sleep 1 && echo cleaned >> log";
+    let inner = [env!("CARGO_BIN_EXE_redsync"), "run", "-q", "inner", "--", "sh", "-c", script];
+    let running = machine.start(["run", "-q", "outer", "--"].into_iter().chain(inner));
+    machine.wait_for_file("up");
+    // So its signal comes clearly after one that the outer redsync would send.
+    let inner = fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).unwrap();
+    let inner = inner.split_whitespace().last().unwrap();
+    let signal =
+        |name: &str| assert!(machine.shell(&format!("kill -{name} {inner}")).status().unwrap().success());
+    signal("STOP");
+    running.signal(Signal::TERM);
+    thread::sleep(Duration::from_millis(300));
+    let early = machine.read("log");
+    signal("CONT");
+    let outcome = running.outcome();
+    assert_eq!((&*early, &*machine.read("log")), ("", "term\ncleaned\n"), "{outcome}");
+}
+
+#[test]
+fn a_clean_up_gets_no_sigterm_if_redsync_is_killed_after_it_has_forwarded_one() {
+    let machine = Machine::new();
+    let script = "trap 'trap : TERM; (sleep 0.3; echo > old; exec sleep 1); echo $? > code; exit' TERM; echo > up; sleep 60 & wait";
+    let running = machine.start_sh("-q job", script);
+    machine.wait_for_file("up");
+    running.signal(Signal::TERM);
+    machine.wait_for_file("old");
+    running.signal(Signal::KILL);
+    assert_eq!(machine.wait_for_file("code"), "0");
+}

@@ -19,10 +19,13 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("run -c true", "<NAME>"),
         ("run -- true", "there is no lock name before `--`; write `redsync run NAME -- true …`"),
         ("run --try -- true -f x", "there is no lock name before `--`"),
-        ("run backup", "there is no command to run under lock \"backup\"; write `redsync run backup COMMAND`"),
+        (
+            "run backup",
+            "there is no command to run under lock \"backup\"; write `redsync run backup COMMAND`",
+        ),
         ("run backup --", "there is no command to run under lock \"backup\""),
         ("run backup -c", "a value is required for '--command <TEXT>'"),
-        ("run backup -c true false", "'false' follows the lock's name, but -c TEXT is the whole command"),
+        ("run backup -c true false", "\"false\" follows the lock's name, but -c TEXT is the whole command"),
         ("run -c true backup -- false", "-c TEXT is the whole command"),
         ("run --tyr backup -- true", "unexpected argument '--tyr'"),
         ("run --tyr backup true", "unexpected argument '--tyr'"),
@@ -246,9 +249,9 @@ fn the_manual_states_the_limits_of_run() {
         "SIGKILL follows SIGTERM at once",
         "If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM (on Linux;",
         "this includes processes in other sessions (su, setsid, daemons)",
-        "The lock does not cover processes that the command leaves in the background when it ends, or that another service",
+        "The lock does not cover processes that the command leaves in the background when it ends by itself, or that another service",
         "It misses a process that",
-        "Nothing ends the command if both processes of redsync are killed, or if redsync is frozen (SIGSTOP, a debugger)",
+        "Nothing ends the command if both processes of redsync are killed or stopped",
         "An ordinary user cannot signal a command that runs as another user (sudo, setuid)",
     ] {
         assert!(text.contains(part), "no {part:?} in {outcome}");

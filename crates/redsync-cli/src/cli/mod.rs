@@ -13,4 +13,4 @@ pub(crate) use self::options::{
     AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnLost,
     OnceArgs, RunArgs, Shell, StatusArgs, Switch, UnlockArgs,
 };
-pub(crate) use self::parsing::{explain, masked, parse};
+pub(crate) use self::parsing::{explain, parse};

@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use crate::process::signals;
 use crate::report::Report;
 use crate::text::names::for_shell;
+use crate::text::secrets::masked;
 use crate::text::{duration, wording};
 
 /// The options of all commands.
@@ -406,6 +407,14 @@ impl RunArgs {
         }
     }
 
+    /// The lock's name for a usage error: as text, and as the words of a suggested command.
+    pub(super) fn name_in_usage(&self) -> (String, String) {
+        let shown = wording::start_of(&masked(self.name.clone()));
+        let word = if shown == self.name { for_shell(&shown) } else { "NAME".to_owned() };
+        let words = if shown.starts_with('-') { format!("-- {word}") } else { word };
+        (shown, words)
+    }
+
     pub(super) fn has_command(&self) -> bool {
         self.shell.is_some() || !self.command.is_empty()
     }
@@ -413,8 +422,7 @@ impl RunArgs {
     /// Checks that there is exactly one command, and turns `-c TEXT` into one. `words` is the whole command
     /// line, and `subcommand` is `run`, `lead` or `once`.
     pub(super) fn settle(&mut self, subcommand: &str, words: &[OsString]) -> Result<(), String> {
-        let shown = wording::start_of(&self.name);
-        let name = if wording::is_long(&self.name) { "NAME".to_owned() } else { for_shell(&self.name) };
+        let (shown, name) = self.name_in_usage();
         // The command is the last part of the line. After a `--` before NAME, clap takes all words for it.
         let own = &words[..words.len().saturating_sub(self.command.len())];
         if self.shell.is_none() && own.iter().nth_back(1).is_some_and(|word| word == "--") {
@@ -426,13 +434,13 @@ impl RunArgs {
                 _ if self.name.starts_with('-') => {}
                 // The user forgot the name: `run -- make report`.
                 _ => {
+                    let program = if shown == self.name { &name } else { "COMMAND" };
                     return Err(format!(
-                        "there is no lock name before `--`; write `redsync {subcommand} NAME -- {name} …`"
+                        "there is no lock name before `--`; write `redsync {subcommand} NAME -- {program} …`"
                     ));
                 }
             }
         }
-        let name = if self.name.starts_with('-') { format!("-- {name}") } else { name };
         match (self.shell.take(), self.command.first()) {
             (None, Some(_)) => {}
             (Some(text), None) => self.command = vec!["sh".into(), "-c".into(), text],
@@ -444,7 +452,8 @@ impl RunArgs {
             }
             (Some(_), Some(word)) => {
                 return Err(format!(
-                    "{word:?} follows the lock's name, but -c TEXT is the whole command; put all of it into TEXT"
+                    "{:?} follows the lock's name, but -c TEXT is the whole command; put all of it into TEXT",
+                    masked(word.to_string_lossy().into_owned())
                 ));
             }
         }

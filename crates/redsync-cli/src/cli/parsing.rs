@@ -5,14 +5,13 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
-use redsync::node::redacted;
 
 use crate::cli::commands::{Cli, Command};
 use crate::cli::options::{Global, RunArgs};
 use crate::cli::screens;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
-use crate::text::names::for_shell;
+use crate::text::secrets::masked;
 use crate::text::wording;
 
 /// Parses and checks the command line.
@@ -78,7 +77,7 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
         return None;
     }
-    let name = if wording::is_long(&run.name) { "NAME".to_owned() } else { for_shell(&run.name) };
+    let (shown, name) = run.name_in_usage();
     let similar = match error.get(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(similar)) => {
             similar.last().map(|similar| format!(" (did you mean `{similar}`?)"))
@@ -87,8 +86,7 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
     };
     // It leaves out the other words, because they may contain a password.
     let message = format!(
-        "{:?} is no subcommand{}; to run a command under this lock, write `redsync run {name} COMMAND`",
-        run.name,
+        "{shown:?} is no subcommand{}; to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`",
         similar.unwrap_or_default()
     );
     Some(cli.error(ErrorKind::InvalidSubcommand, message))
@@ -156,23 +154,6 @@ fn message(error: &clap::Error) -> String {
     });
     let paragraphs: Vec<String> = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect();
     format!("{} (see redsync {command}--help)", paragraphs.join("; "))
-}
-
-/// Hides everything in `text` that may be a password, in whichever argument it stands.
-pub(crate) fn masked(mut text: String) -> String {
-    for argument in env::args_os().skip(1) {
-        let argument = argument.to_string_lossy();
-        let value = argument.split_once('=').map_or("", |(_, value)| value);
-        for suspect in [argument.as_ref(), value] {
-            // A connection string, or a password that is an option of another program.
-            let is_option =
-                suspect.contains('=') && (suspect.contains(',') || suspect.to_lowercase().contains("pas"));
-            if is_option || suspect.contains('@') || suspect.contains("://") {
-                text = text.replace(suspect, &redacted(suspect));
-            }
-        }
-    }
-    text
 }
 
 #[cfg(test)]

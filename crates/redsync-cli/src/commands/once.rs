@@ -68,6 +68,7 @@ pub(crate) async fn once(
     if let Some(guess) = turn.guess() {
         let why = match guess {
             Guess::RunIfUnknown => "--unknown run says so",
+            Guess::Waited => "it is due again in any case",
             _ => "a new period has begun since",
         };
         let name = &run.name;
@@ -138,7 +139,7 @@ async fn end_of_period(fleet: &Fleet, args: &OnceArgs) {
         }
         sleep(Duration::from_secs(1)).await;
     }
-    pending().await
+    pending::<()>().await;
 }
 
 fn left_to_next_period(args: &OnceArgs) -> Failure {

@@ -258,7 +258,12 @@ async fn supervise(
                     tree.send(Signal::CONT);
                 }
             }
-            signal = signals.next() => job.forward(signal),
+            signal = signals.next() => {
+                job.forward(signal);
+                if signal == Signal::TERM {
+                    held.watcher.tell_of_sigterm();
+                }
+            }
             action = job.next() => {
                 if action == Action::Stop {
                     job.stop(until_left(guards, margins.terminate)).await;

@@ -41,9 +41,10 @@ pub(crate) async fn end(
         None => held.watcher.shorten_deadline(SystemClock.now() + TERM_GRACE),
     }
     let outside = tree.send(Signal::TERM);
+    held.watcher.tell_of_sigterm();
     // A stopped process handles SIGTERM only after SIGCONT. After the deadline, it must not run on.
     if deadline.is_some_and(|deadline| SystemClock.now() < deadline) {
-        tree.group.send_with(&outside, Signal::CONT);
+        tree.send(Signal::CONT);
     }
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {

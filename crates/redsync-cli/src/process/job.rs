@@ -10,7 +10,7 @@ use rustix::process::{
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::process::group::{Group, named, send_to};
+use crate::process::group::{Group, named};
 use crate::process::listener::{Listener, OF_TERMINAL};
 use crate::process::signals::{JobSignal, JobSignals, SignalSet};
 use crate::process::terminal::Terminal;
@@ -224,15 +224,15 @@ impl Job {
         let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
         let is_new = |signal: &Signal| OF_TERMINAL.contains(signal) && !self.forwarded.contains(signal);
         self.key = fatal.filter(|key| had_terminal && is_new(key) && *key != Signal::HUP);
-        if let (Some(key), None) = (self.key, self.heard) {
-            // The key came before the listener.
-            send_to(&self.tree.outside(), key);
+        let is_unseen = |signal: &Signal| !self.forwarded.contains(signal) && self.heard.is_none();
+        if let Some(signal) = fatal.filter(|signal| ENDING.contains(signal) && is_unseen(signal)) {
+            // A key that came before the listener, or `kill 0`. Without it, a daemon would keep the lock.
+            self.tree.pass_on(signal);
         }
         if let Some(signal) = self.key.or(self.heard) {
             return Some(Cause::Terminal(signal));
         }
-        let is_killed = fatal.is_some_and(|signal| signal == Signal::KILL || ENDING.contains(&signal));
-        (is_killed || !self.forwarded.is_empty()).then_some(Cause::Signal)
+        (status.signal().is_some() || !self.forwarded.is_empty()).then_some(Cause::Signal)
     }
 
     /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group would run on.
@@ -245,11 +245,10 @@ impl Job {
     /// Passes a signal of the terminal on to the processes outside the group. Returns false if there was none.
     fn relay(&mut self) -> bool {
         let Some(signal) = self.listener.as_ref().and_then(Listener::heard) else { return false };
+        let ignored = SignalSet::of(self.command.leader.as_raw_nonzero(), "SigIgn");
         // A shell with job control ignores TTOU. A key at its prompt is not meant for its background jobs.
-        if signal == Signal::HUP
-            || !SignalSet::of(self.command.leader.as_raw_nonzero(), "SigIgn").contains(Signal::TTOU)
-        {
-            send_to(&self.tree.outside(), signal);
+        if !ignored.contains(signal) && (signal == Signal::HUP || !ignored.contains(Signal::TTOU)) {
+            self.tree.pass_on(signal);
             self.heard = Some(signal);
         }
         true

@@ -13,8 +13,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::process::group::Group;
 use crate::process::processes::{Identity, Process};
+use crate::process::program::this_program;
 use crate::process::signals::SignalSet;
-use crate::process::watch::this_program;
 
 /// Ends the process when it is dropped.
 pub(crate) struct Listener {

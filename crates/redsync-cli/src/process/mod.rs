@@ -3,6 +3,7 @@
 pub(crate) mod child;
 pub(crate) mod ending;
 pub(crate) mod environment;
+pub(crate) mod forwarders;
 pub(crate) mod freezer;
 pub(crate) mod group;
 pub(crate) mod job;
@@ -10,6 +11,7 @@ pub(crate) mod listener;
 pub(crate) mod nesting;
 pub(crate) mod orphans;
 pub(crate) mod processes;
+pub(crate) mod program;
 pub(crate) mod remains;
 pub(crate) mod rights;
 pub(crate) mod run_lock;

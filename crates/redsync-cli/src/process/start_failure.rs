@@ -6,10 +6,10 @@ use std::io::{self, Read};
 
 use rustix::io::Errno;
 
-use crate::cli::masked;
 use crate::exit::Exit;
 use crate::process::rights;
 use crate::report::Failure;
+use crate::text::secrets::masked;
 
 /// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot be executed.
 pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure {

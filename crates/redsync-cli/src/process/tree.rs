@@ -5,9 +5,10 @@
 //! becomes a child of redsync. So all these processes are descendants of redsync. On other systems, or
 //! without /proc, redsync only knows the group.
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, getpid};
 
-use crate::process::group::{Group, is_forbidden};
+use crate::process::forwarders::{name_of, without_forwarded};
+use crate::process::group::{Group, is_forbidden, send_to};
 use crate::process::processes::{Identity, Process};
 
 /// The command and all processes that it started.
@@ -30,7 +31,7 @@ impl Others {
     /// Makes redsync a subreaper, and records its present children. Call this before the command starts.
     pub(crate) fn before_command() -> Self {
         #[cfg(target_os = "linux")]
-        let is_subreaper = rustix::process::set_child_subreaper(Some(rustix::process::getpid())).is_ok();
+        let is_subreaper = rustix::process::set_child_subreaper(Some(getpid())).is_ok();
         #[cfg(not(target_os = "linux"))]
         let is_subreaper = false;
         Self { children: Process::own_children().iter().map(Process::identity).collect(), is_subreaper }
@@ -42,12 +43,22 @@ impl Others {
 }
 
 impl Tree {
-    /// Sends a signal to all processes that redsync may signal. Returns those outside the group.
+    /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside the group.
     pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
         // Searches first, because what a process starts after the signal is its clean-up.
-        let outside = self.outside();
-        self.group.send_with(&outside, signal);
+        let all: Vec<Process> = self.processes().collect();
+        let outside = self.outside_among(&all);
+        self.group.send_with(&self.addressees(all), signal);
         outside
+    }
+
+    /// Passes on a signal that the group has got already.
+    pub(crate) fn pass_on(&self, signal: Signal) {
+        send_to(&self.addressees(self.processes().collect()), signal);
+    }
+
+    fn addressees(&self, all: Vec<Process>) -> Vec<Identity> {
+        self.outside_among(&without_forwarded(all, name_of(getpid()).as_deref()))
     }
 
     /// Sends SIGKILL to all processes that redsync may signal, among them those that it has `known` outside the group.
@@ -80,9 +91,16 @@ impl Tree {
     }
 
     /// The running processes outside the group.
-    pub(crate) fn outside(&self) -> Vec<Identity> {
-        let outside = self.processes().filter(|process| process.group != Some(self.group.leader));
-        outside.map(|process| process.identity()).collect()
+    fn outside(&self) -> Vec<Identity> {
+        self.outside_among(&self.processes().collect::<Vec<_>>())
+    }
+
+    fn outside_among(&self, processes: &[Process]) -> Vec<Identity> {
+        processes
+            .iter()
+            .filter(|process| process.group != Some(self.group.leader))
+            .map(Process::identity)
+            .collect()
     }
 
     fn processes(&self) -> impl Iterator<Item = Process> {

@@ -16,7 +16,7 @@ use std::future::poll_fn;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -31,11 +31,13 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::exit::Exit;
+use crate::process::forwarders::{name_of, without_forwarded};
 use crate::process::freezer::{Frozen, with_freezer};
 use crate::process::group::{Group, send_to};
 use crate::process::listener;
 use crate::process::orphans::Orphans;
 use crate::process::processes::Process;
+use crate::process::program::this_program;
 use crate::process::remains::{NO_TOKEN, Remains, has_other_rights};
 use crate::process::signals::SignalSet;
 use crate::report::Report;
@@ -135,6 +137,11 @@ impl Watcher {
         }
     }
 
+    /// Tells the watcher that the command has got SIGTERM. If redsync dies now, what runs is a clean-up, and needs no second one.
+    pub(crate) fn tell_of_sigterm(&self) {
+        self.write(TERMINATED);
+    }
+
     /// Moves the deadline, but only to an earlier time.
     pub(crate) fn shorten_deadline(&self, deadline: Instant) {
         self.send_deadline(self.last_deadline.get().map_or(deadline, |last| last.min(deadline)));
@@ -206,6 +213,7 @@ const WORD: &str = "__watch";
 
 /// Sent instead of a deadline.
 const DISMISSED: u64 = u64::MAX;
+const TERMINATED: u64 = u64::MAX - 1;
 
 /// The watcher's own side, or the listener's.
 #[derive(Debug)]
@@ -251,19 +259,24 @@ fn watch() -> Option<()> {
     pipe.read_exact(&mut token).ok()?;
     let remains = Remains::new(redsync, token);
     let first = Instant::from_nanos(read_word(&mut pipe)?);
-    let had_handler = AtomicBool::new(false);
+    let (had_handler, is_terminated) = (AtomicBool::new(false), Cell::new(false));
+    let program = redsync.and_then(name_of);
     let look = || {
         remains.look();
         had_handler.store(remains.group().is_some_and(handles_sigterm), Ordering::Relaxed);
     };
     with_looks(look, |ask_for_look| {
-        let deadline = outlive(&mut pipe, first, expiry, &remains, ask_for_look)?;
+        let deadline = outlive(&mut pipe, first, expiry, &remains, &is_terminated, ask_for_look)?;
         let died = SystemClock.now();
         with_freezer(deadline, &remains, (last_look(deadline, expiry), ask_for_look), || {
             match remains.group() {
                 Some(command) => {
                     let may_clean_up = handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
-                    terminate(command, &remains, may_clean_up.then(|| died - NOTICE_TIME), deadline);
+                    let clean_up = match is_terminated.get() {
+                        true => Some(Instant::from_nanos(0)),
+                        false => may_clean_up.then(|| died - NOTICE_TIME),
+                    };
+                    terminate(command, &remains, program.as_deref(), clean_up, deadline);
                 }
                 // The command started while redsync died. Usually the kernel has sent it SIGTERM, but redsync may have died before the
                 // command could ask for that.
@@ -292,6 +305,7 @@ fn outlive(
     mut deadline: Instant,
     expiry: Duration,
     remains: &Remains,
+    is_terminated: &Cell<bool>,
     ask_for_look: &dyn Fn(),
 ) -> Option<Instant> {
     let mut frozen: Option<Frozen> = None;
@@ -316,6 +330,7 @@ fn outlive(
                     }
                     return None;
                 }
+                (TERMINATED, _) => is_terminated.set(true),
                 (_, None) => {
                     remains.set_group(group_of(word)?);
                     // The command may have started after the deadline, if redsync stalled just before.
@@ -387,26 +402,33 @@ fn handles_sigterm(command: Group) -> bool {
 /// Sends SIGTERM, and waits until all processes have ended or the deadline has come.
 ///
 /// The kernel has sent SIGTERM to the leader. What started since `clean_up` may be the work of its handler, and gets none.
-fn terminate(command: Group, remains: &Remains, clean_up: Option<Instant>, deadline: Instant) {
+fn terminate(
+    command: Group,
+    remains: &Remains,
+    program: Option<&str>,
+    clean_up: Option<Instant>,
+    deadline: Instant,
+) {
     let is_in_time = || SystemClock.now() < deadline;
     if !is_in_time() {
         return;
     }
     let mut found = remains.find();
+    let addressees = without_forwarded(found.clone(), program);
     // The kernel does not signal a process that has changed its user.
     if has_other_rights(command.leader) {
-        remains.send(&found, Signal::TERM);
+        remains.send(&addressees, Signal::TERM);
     } else {
         // Some programs treat a second SIGTERM as an order to hurry.
         let is_work = |process: &&Process| {
             process.pid != command.leader
                 && clean_up.is_none_or(|since| process.started < Process::ticks_at(since))
         };
-        send_to(&found.iter().filter(is_work).map(Process::identity).collect::<Vec<_>>(), Signal::TERM);
+        send_to(&addressees.iter().filter(is_work).map(Process::identity).collect::<Vec<_>>(), Signal::TERM);
     }
     // After the deadline, another client may hold the lock, so stopped processes must not run on.
     if is_in_time() {
-        remains.send(&found, Signal::CONT);
+        remains.send(&addressees, Signal::CONT);
     }
     while is_in_time() && !(found.is_empty() && (command.is_empty() || Process::are_all_shown())) {
         sleep(POLL);
@@ -459,13 +481,6 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The interval to poll the group, because the kernel reports no event for its end.
 const POLL: Duration = Duration::from_millis(5);
 
-/// This program's file. The link in proc(5) works even if the file was replaced or deleted. `None` if the
-/// path is unknown, as in a chroot without /proc.
-pub(crate) fn this_program() -> Option<PathBuf> {
-    let link = Path::new("/proc/self/exe");
-    if link.exists() { Some(link.to_owned()) } else { env::current_exe().ok() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -499,7 +514,14 @@ mod tests {
             drop(writer);
             let (mut pipe, remains) =
                 (File::from(std::os::fd::OwnedFd::from(reader)), Remains::new(None, NO_TOKEN));
-            let deadline = outlive(&mut pipe, Instant::from_nanos(NEVER), Duration::ZERO, &remains, &|| {})?;
+            let deadline = outlive(
+                &mut pipe,
+                Instant::from_nanos(NEVER),
+                Duration::ZERO,
+                &remains,
+                &Cell::new(false),
+                &|| {},
+            )?;
             Some((remains.group()?.leader.as_raw_nonzero().get(), deadline))
         };
         let at = Instant::from_nanos;

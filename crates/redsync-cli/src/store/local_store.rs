@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
-use crate::store::risks;
 
 /// A store on this machine.
 #[derive(Debug)]
@@ -83,23 +82,15 @@ impl LocalStore {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    /// Prints whom this store's locks exclude, unless that `is_said`: once for each store, or with `--verbose` always. Warns if its disk
-    /// is unfit.
-    pub(crate) fn report_scope(&self, is_said: bool, report: &Report) {
-        let is_due = report.verbose || !report.quiet && self.is_first_use();
-        if is_due && !is_said {
-            report.note("local_only", &self.scope.note());
-        }
-        if is_due || is_said || report.quiet {
-            let risk = network_file_system(self.directory())
-                .map(|system| format!("the local store {}; {ON_A_LOCAL_DISK}", on_a_network(&system)));
-            risks::report("network_disk", &self.path.to_string_lossy(), risk.as_slice(), report);
-        }
+    /// Says what is wrong with the store's disk, if other machines can use it too.
+    pub(crate) fn risk_of_disk(&self) -> Option<String> {
+        let system = network_file_system(self.directory())?;
+        Some(format!("the local store {}; {ON_A_LOCAL_DISK}", on_a_network(&system)))
     }
 
     /// True at the first use. A stamp file beside the user's store records this. For the store of all users,
     /// its creator prints the note.
-    fn is_first_use(&self) -> bool {
+    pub(crate) fn is_first_use(&self) -> bool {
         match self.scope {
             Scope::User => {
                 let stamp = self.path.with_extension("db.noted");

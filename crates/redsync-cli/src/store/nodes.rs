@@ -122,8 +122,9 @@ pub(crate) async fn open(
     }
     if let Some(name) = among_machines {
         let lacks_nodes = matches!(nodes, Nodes::User).then(|| Scope::User.note());
-        // `backup-2026-12-24` and `backup-2026-12-25` are one job.
-        let job = name.replace(|c: char| c.is_ascii_digit(), "");
+        // `backup-2026-12-24` and `backup-2026-12-25` are one job, but `db1` and `db2` are two.
+        let has_year = name.split(|c: char| !c.is_ascii_digit()).any(|number| number.len() >= 4);
+        let job = name.replace(|c: char| has_year && c.is_ascii_digit(), "");
         risks::report("local_only", &job, lacks_nodes.as_slice(), report);
     }
     let (store, node) = match nodes {
@@ -139,8 +140,19 @@ pub(crate) async fn open(
             (store, node)
         }
     };
-    store.report_scope(among_machines.is_some() && store.scope == Scope::User, report);
+    report_scope(&store, among_machines.is_some() && store.scope == Scope::User, report);
     open_store(store, node, builder)
+}
+
+/// Prints whom the store's locks exclude, unless that `is_said`: once for each store, or with `--verbose` always. Warns if its disk is unfit.
+fn report_scope(store: &LocalStore, is_said: bool, report: &Report) {
+    let is_due = report.verbose || !report.quiet && store.is_first_use();
+    if is_due && !is_said {
+        report.note("local_only", &store.scope.note());
+    }
+    if is_due || is_said || report.quiet {
+        risks::report("network_disk", &store.path.to_string_lossy(), store.risk_of_disk().as_slice(), report);
+    }
 }
 
 fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Fleet, Failure> {
@@ -281,10 +293,10 @@ impl Fleet {
     /// Warns about nodes that are unfit to hold locks. The answers are known from connecting, so this sends
     /// no request.
     pub(crate) async fn report_health_warnings(&self, report: &Report) {
-        let Ok(warnings) = self.redsync.health_warnings().await else { return };
+        let Ok((warnings, are_all)) = self.redsync.health().await else { return };
         let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         // The parameters of a URL decide about some risks.
-        risks::report("unfit_node", &self.urls.join(" "), &warnings, report);
+        risks::report_known("unfit_node", &self.urls.join(" "), &warnings, are_all, report);
     }
 
     /// True if another server may take the place of a node.

@@ -3,6 +3,7 @@
 //! cron mails all output, and a warning that comes every minute is not read. For each subject that has a risk, a file beside the user's
 //! store has hashes of what redsync has said. If redsync cannot write there, it names the risk each time.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 
@@ -12,20 +13,29 @@ use crate::store::origin::hash;
 
 /// Reports all present risks of one `kind` that `subject` has. There may be none.
 pub(crate) fn report(kind: &str, subject: &str, risks: &[String], report: &Report) {
-    let said = if report.quiet { record(&format!("{kind} {subject}"), risks) } else { None };
+    report_known(kind, subject, risks, true, report);
+}
+
+/// As [`report()`]. Unless `risks` `are_all`, as while a node is down, a risk that is missing counts as unchanged.
+pub(crate) fn report_known(kind: &str, subject: &str, risks: &[String], are_all: bool, report: &Report) {
+    let said = if report.quiet { record(&format!("{kind} {subject}"), risks, are_all) } else { None };
     let is_new = |risk: &&String| said.as_ref().is_none_or(|said| !said.contains(&line_of(risk)));
     risks.iter().filter(is_new).for_each(|risk| report.warning(kind, risk));
 }
 
 /// Records `risks`, and returns the last record.
-fn record(subject: &str, risks: &[String]) -> Option<String> {
+fn record(subject: &str, risks: &[String], are_all: bool) -> Option<String> {
     let name = format!("risks/{:08x}", hash(subject));
     if risks.is_empty() {
-        let _ = fs::remove_file(LocalStore::directory_of_this_user()?.join(name));
+        let _ = fs::remove_file(LocalStore::directory_of_this_user().filter(|_| are_all)?.join(name));
         return None;
     }
     let path = LocalStore::of_this_user(&Report::new(false, true)).ok()?.directory().join(name);
-    let (last, present) = (fs::read_to_string(&path).ok(), risks.iter().map(|risk| line_of(risk)).collect());
+    let last = fs::read_to_string(&path).ok();
+    let kept =
+        last.iter().filter(|_| !are_all).flat_map(|last| last.split_inclusive('\n')).map(str::to_owned);
+    let lines: BTreeSet<String> = risks.iter().map(|risk| line_of(risk)).chain(kept).collect();
+    let present = lines.into_iter().collect();
     if last.as_ref() != Some(&present) {
         let _ = DirBuilder::new().mode(0o700).create(path.parent()?);
         let _ = fs::write(path, present);

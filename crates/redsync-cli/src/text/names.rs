@@ -40,7 +40,9 @@ fn is_hidden(c: char) -> bool {
 /// `c` within `$'…'`.
 fn escaped(c: char) -> String {
     match c {
-        '\\' | '\'' => format!("\\{c}"),
+        '\\' => r"\\".to_owned(),
+        // A shell without `$'…'` would end the quotation at `\'`.
+        '\'' => r"\047".to_owned(),
         '\n' | '\r' | '\t' => c.escape_default().to_string(),
         c if is_hidden(c) => c.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect(),
         c => c.to_string(),

@@ -59,14 +59,21 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
+        Ok(self.health().await?.0)
+    }
+
+    /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered. For the command.
+    #[doc(hidden)]
+    pub async fn health(&self) -> Result<(Vec<HealthWarning>, bool), Error> {
         self.core.attend_caller()?;
         self.core.connect(None).await;
         let answers = self.ask_all(|node| async move { node.health_warnings().await }).await;
+        let is_complete = answers.iter().all(Result::is_ok);
         let told = self.core.nodes.iter().zip(answers).flat_map(|(node, answer)| {
             let named = move |warning| HealthWarning { node: node.to_string(), warning };
             answer.unwrap_or_default().into_iter().map(named)
         });
-        Ok(told.collect())
+        Ok((told.collect(), is_complete))
     }
 }
 

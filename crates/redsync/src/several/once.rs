@@ -142,12 +142,12 @@ impl Once {
     /// May be dropped at any point.
     pub async fn call(&self) -> Result<Option<JobCall>, Error> {
         let marks = self.marks()?;
-        let mut came = Came { at: marks.core.attend_caller()?, is_called: None };
+        let mut came = Came { at: marks.core.attend_caller()?, is_called: None, has_waited_out_doubt: false };
         let mut asked = marks.ask_once(None).await;
         if let Err(Undecided { wait: Some(wait), .. }) = asked {
             if let Some(end) = marks.end_of_doubt(wait) {
                 // The caller counts as one that comes when the nodes can tell.
-                came.at = end;
+                (came.at, came.has_waited_out_doubt) = (end, true);
             } else if self.is_idle(&marks).await {
                 // A holder may have recorded the job, and left, since the first answer.
                 asked = match marks.ask_once(None).await {
@@ -187,7 +187,7 @@ impl Once {
     ///
     /// As [`begin`](Once::begin).
     pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
-        let came = Came { at: guard.asked, is_called: None };
+        let came = Came { at: guard.asked, is_called: None, has_waited_out_doubt: false };
         self.turn(guard, came_in, came).await
     }
 
@@ -211,10 +211,8 @@ impl Once {
         guard.lost().check()?;
         let is_marked_until = self.at_most_once.then(|| began + self.period);
         let scheduled = came_in.unwrap_or(due.time);
-        Ok(Some(Turn {
-            guard,
-            record: Record { marks, began, scheduled, guess: due.guess, is_marked_until },
-        }))
+        let guess = due.guess.or(came.has_waited_out_doubt.then_some(Guess::Waited));
+        Ok(Some(Turn { guard, record: Record { marks, began, scheduled, guess, is_marked_until } }))
     }
 
     /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.

@@ -53,6 +53,8 @@ pub enum Guess {
     NewPeriod,
     /// [`Once::run_if_unknown`](crate::Once::run_if_unknown) says so.
     RunIfUnknown,
+    /// The nodes could not tell when the caller came. It has waited the few seconds until the job was due in any case.
+    Waited,
 }
 
 /// When a caller came. It gets a turn only if the job was due then.
@@ -61,6 +63,8 @@ pub(super) struct Came {
     pub(super) at: Instant,
     /// True if the job had been called just before. `None` if the nodes did not tell. Later, they also know the caller's own call.
     pub(super) is_called: Option<bool>,
+    /// True if the nodes could not tell when the caller really came. `at` is then when they can.
+    pub(super) has_waited_out_doubt: bool,
 }
 
 /// Too few nodes say whether a job is to be done.
@@ -170,10 +174,12 @@ impl Marks {
 
     /// Returns when nodes that lost their data can tell again, which is in `wait`. `None` if the caller does not wait for that.
     ///
-    /// Without a limit, it waits for two expiries: about as long as the lock keeps it waiting after a restart, and one more.
+    /// It waits for two expiries at most: about as long as the lock keeps it waiting after a restart, and one more. A longer wait
+    /// would hold the lock in silence, and move the run far from its time.
     pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
         let now = self.core.clock.now();
-        let limit = self.config.options().wait.end(now).unwrap_or(now + self.expiry() * 2);
+        let most = now + self.expiry() * 2;
+        let limit = self.config.options().wait.end(now).map_or(most, |end| end.min(most));
         // SAFETY RULE (protocol §12): waiting gives no turn for a job that must not run twice. It may have run just before the caller came.
         // Servers count their uptime in whole seconds.
         (!self.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
