@@ -15,7 +15,7 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("run", "<NAME>"),
         ("run", " (see redsync run --help)"),
         ("run backup", " (see redsync run --help)"),
-        ("rum backup -- true", "did you mean `run`?"),
+        ("rum backup -- true", " (see redsync --help)"),
         ("run -c true", "<NAME>"),
         ("run -- true", "there is no lock name before `--`; write `redsync run NAME -- true …`"),
         ("run --try -- true -f x", "there is no lock name before `--`"),
