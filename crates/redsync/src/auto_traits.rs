@@ -29,7 +29,12 @@ const _: () = {
     is_shared::<(crate::blocking::Election, crate::blocking::Leadership, crate::blocking::Observer)>();
     is_shared::<(crate::blocking::Mutex, crate::blocking::Guard<Fence>)>();
     is_shared::<(crate::blocking::LockAll, crate::blocking::Guards<Fence>)>();
-    is_shared::<(crate::blocking::Once, crate::blocking::Turn, crate::blocking::RwMutex)>();
+    is_shared::<(
+        crate::blocking::Once,
+        crate::blocking::JobCall,
+        crate::blocking::Turn,
+        crate::blocking::RwMutex,
+    )>();
 };
 
 #[cfg(feature = "redis")]
@@ -44,6 +49,12 @@ fn futures_are_send(redsync: &Redsync, guard: Guard<Fence>) {
     fn is_send(_: impl Send) {}
     is_send(redsync.mutex("name").fenced().lock());
     is_send(redsync.lock_all(["name"]).fenced().lock());
+    is_send(redsync.mutex("name").lock_now());
+    is_send(redsync.mutex("name").try_run(async {}));
+    is_send(redsync.mutex("name").fenced().run_blocking(|_, _| ()));
+    is_send(redsync.lock_all(["name"]).fenced().run(|_| async {}));
+    is_send(redsync.lock_all(["name"]).run_blocking(|_| ()));
+    is_send(redsync.semaphore("name", 2).run(async {}));
     is_send(redsync.check_nodes());
     is_send(redsync.once("name", std::time::Duration::from_secs(1)).begin());
     is_send(guard.unlock());

@@ -10,9 +10,7 @@
 //!
 //! # fn main() -> Result<(), redsync::Error> {
 //! let redsync = Redsync::connect(["memory:"])?;
-//! let guard = redsync.mutex("orders:42").lock()?;
-//! // … the critical section …
-//! guard.unlock()?;
+//! redsync.mutex("orders:42").run(|_lost| { /* … the critical section … */ })?;
 //! # Ok(()) }
 //! ```
 
@@ -33,9 +31,10 @@ use tokio::sync::oneshot;
 
 pub use self::election::{Election, Leadership, Observer};
 pub use self::lock_all::{Guards, LockAll};
-pub use self::once::{Once, Turn};
+pub use self::once::{JobCall, Once, Turn};
 pub use self::rw_mutex::RwMutex;
 pub use self::semaphore::{Permit, Semaphore};
+use crate::clock::until;
 use crate::error::{Error, Lost};
 use crate::lock::caller::Caller;
 use crate::lock::fenced::MaybeFence;
@@ -45,6 +44,7 @@ use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex as AsyncMutex;
 use crate::look::inspection::{HealthWarning, Inspection};
 use crate::look::listing::Listing;
+use crate::look::release_request::{ReleaseRequest, release_requested};
 use crate::node::{Holder, IntoNodes, Search};
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
@@ -134,6 +134,12 @@ impl Redsync {
         self.thread.wait_for(async move { redsync.health_warnings().await })
     }
 
+    /// True if the votes of restarted nodes are withheld; see
+    /// [`redsync::Redsync::has_restart_guard`](crate::Redsync::has_restart_guard).
+    pub fn has_restart_guard(&self) -> bool {
+        self.redsync.has_restart_guard()
+    }
+
     /// Connects to the nodes and checks them; see [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
     pub fn check_nodes(&self) -> Result<(), Error> {
         let redsync = self.redsync.clone();
@@ -166,6 +172,15 @@ impl Mutex {
         self.lock()?.run_and_release(work)
     }
 
+    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn try_run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<Option<T>, Error> {
+        self.try_lock()?.map(|guard| guard.run_and_release(work)).transpose()
+    }
+
     /// The same lock, with a [`Fence`] for each holder; see [`redsync::Mutex::fenced`](crate::Mutex::fenced).
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex { mutex: self.mutex.fenced(), thread: self.thread }
@@ -195,6 +210,17 @@ impl Mutex<Fence> {
         let fence = guard.fence();
         guard.run_and_release(|lost| work(fence, lost))
     }
+
+    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn try_run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<Option<T>, Error> {
+        let Some(guard) = self.try_lock()? else { return Ok(None) };
+        let fence = guard.fence();
+        guard.run_and_release(|lost| work(fence, lost)).map(Some)
+    }
 }
 
 impl<F: MaybeFence> Mutex<F> {
@@ -222,11 +248,18 @@ impl<F: MaybeFence> Mutex<F> {
         self.guard(async move { mutex.lock().await })
     }
 
-    /// Acquires the lock if it is free; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock).
+    /// Acquires the lock if it is free, and fails if it is taken; see [`redsync::Mutex::lock_now`](crate::Mutex::lock_now).
+    pub fn lock_now(&self) -> Result<Guard<F>, Error> {
+        let mutex = self.mutex.clone();
+        self.guard(async move { mutex.lock_now().await })
+    }
+
+    /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop the caller**; see
+    /// [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer [`try_run`](Mutex::try_run) or [`lock_now`](Mutex::lock_now).
     pub fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let mutex = self.mutex.clone();
         let guard = self.thread.wait_for(async move { mutex.try_lock().await })?;
-        Ok(guard.map(|guard| self.held(guard)))
+        Ok(guard.map(|guard| Guard::of(guard, &self.thread)))
     }
 
     /// Acquires the lock, unless `cancel` completes first; see [`redsync::Mutex::lock_unless`](crate::Mutex::lock_unless).
@@ -254,12 +287,7 @@ impl<F: MaybeFence> Mutex<F> {
         &self,
         locking: impl Future<Output = Result<AsyncGuard<F>, Error>> + Send + 'static,
     ) -> Result<Guard<F>, Error> {
-        self.thread.wait_for(locking).map(|guard| self.held(guard))
-    }
-
-    fn held(&self, guard: AsyncGuard<F>) -> Guard<F> {
-        guard.leases().belongs_to(Caller::this_thread());
-        Guard { guard, thread: Arc::clone(&self.thread) }
+        self.thread.wait_for(locking).map(|guard| Guard::of(guard, &self.thread))
     }
 }
 
@@ -292,6 +320,12 @@ impl From<Guard<Fence>> for Guard {
 }
 
 impl<F> Guard<F> {
+    /// Makes `guard` the calling thread's, so that this thread gets an error if it would wait for the lock again.
+    fn of(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
+        guard.leases().belongs_to(Caller::this_thread());
+        Self { guard, thread: Arc::clone(thread) }
+    }
+
     /// The lock's name.
     pub fn name(&self) -> &LockName {
         self.guard.name()
@@ -331,6 +365,23 @@ impl<F> Guard<F> {
         self.guard.at_risk()
     }
 
+    /// Waits up to `within` for somebody to ask for the lock's release, and returns `None` if nobody does; see
+    /// [`redsync::Guard::release_requested`](crate::Guard::release_requested).
+    ///
+    /// A request lasts for a minute, so a holder can look between two steps of its work. `within` must cover a round trip to the nodes.
+    pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
+        self.wait_up_to(within, release_requested(self.guard.leases()))
+    }
+
+    fn wait_up_to(
+        &self,
+        within: Duration,
+        request: impl Future<Output = ReleaseRequest> + Send + 'static,
+    ) -> Result<Option<ReleaseRequest>, Error> {
+        let clock = Arc::clone(&self.guard.leases.core.clock);
+        self.thread.wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
+    }
+
     /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns. The blocking form of
     /// [`redsync::Guard::run`](crate::Guard::run).
     ///
@@ -366,10 +417,7 @@ impl<F> Guard<F> {
     /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case, the result of `work` is
     /// dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        let lost = self.lost();
-        lost.check()?;
-        let output = work(&lost);
-        lost.check().map(|()| output)
+        self.guard.run_here(work)
     }
 
     fn run_and_release<T>(self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
@@ -391,7 +439,10 @@ impl<F> Guard<F> {
     /// Extends or shortens the lock to `expiry` from now on; see [`redsync::Guard::extend_by`](crate::Guard::extend_by).
     pub fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
         let (leases, expiry) = (self.guard.leases(), Expiry::new(expiry)?);
-        self.thread.wait_for(async move { leases.extend(expiry).await })
+        self.thread.wait_for(async move {
+            leases.reconnect().await;
+            leases.extend(expiry).await
+        })
     }
 
     /// Releases the lock; see [`redsync::Guard::unlock`](crate::Guard::unlock).

@@ -133,6 +133,11 @@ pub(crate) fn done_unreleased(error: &Error) {
     tracing::warn!(lock = error.name().map(LockName::as_str), %error, "work is done, but its release failed");
 }
 
+/// The work of a job returned an error, which its caller may overlook. The error is of any type, so the event cannot show it.
+pub(crate) fn job_failed(lock: &LockName) {
+    tracing::warn!(%lock, "job failed");
+}
+
 #[cfg(feature = "tls")]
 pub(crate) fn certificate_file_unusable(error: &str) {
     tracing::warn!(%error, "certificate file is unusable; its last good content stays in use");

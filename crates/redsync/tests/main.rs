@@ -3,6 +3,7 @@
 mod at_risk;
 mod batches;
 mod blocking;
+mod blocking_parity;
 mod broken_links;
 mod cancellation;
 mod cancelled_waits;
@@ -57,6 +58,7 @@ mod release_requests;
 mod renewing;
 mod replicas;
 mod restarted_nodes;
+mod running;
 mod runtime_shutdown;
 mod safety_rules;
 mod secrets;

@@ -12,27 +12,17 @@ use crate::protocol::Fence;
 
 /// An election by name. The blocking form of [`redsync::Election`](crate::Election), with the same options.
 ///
-/// There is no `lead`, because a closure cannot be interrupted. Campaign in a loop instead:
-///
 /// ```
 /// use redsync::blocking::Redsync;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = Redsync::connect(["memory:"])?;
-/// let election = redsync.election("scheduler").owner("10.0.0.7:8080");
-/// # let mut rounds = 0;
-/// loop {
-///     let leadership = election.campaign()?;
-///     let _ = leadership.run(|lost| {
-///         while lost.check().is_ok() {
-///             // … one short step of the work …
-/// #           break;
-///         }
-///     });
-///     leadership.resign().ok(); // an error means that the leadership was lost
-/// #   rounds += 1;
-/// #   if rounds == 2 { break }
-/// }
+/// redsync.election("scheduler").owner("10.0.0.7:8080").lead(|leadership, lost| {
+///     while lost.is_valid() {
+///         println!("one short step of the work, in term {}", leadership.term());
+/// #       break;
+///     }
+/// })?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
@@ -61,7 +51,24 @@ impl Election {
     pub fn campaign(&self) -> Result<Leadership, Error> {
         let election = self.election.clone();
         let leadership = self.thread.wait_for(async move { election.campaign().await })?;
-        Ok(Leadership { guard: Guard { guard: leadership.guard, thread: Arc::clone(&self.thread) } })
+        Ok(Leadership { guard: Guard::of(leadership.guard, &self.thread) })
+    }
+
+    /// Calls `work` when this candidate leads, and returns its result; see [`redsync::Election::lead`](crate::Election::lead).
+    ///
+    /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short steps, and return once the leadership is
+    /// lost. Its result is then dropped, and the candidate campaigns again. Until it returns, it works beside the next leader.
+    pub fn lead<T>(&self, mut work: impl FnMut(&Leadership, &LostSignal) -> T) -> Result<T, Error> {
+        loop {
+            let election = self.election.clone();
+            let won = self.thread.wait_for(async move { election.campaign_through_outages().await })?;
+            let leadership = Leadership { guard: Guard::of(won.guard, &self.thread) };
+            if let Ok(output) = leadership.run(|lost| work(&leadership, lost)) {
+                // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+                let _ = leadership.resign();
+                return Ok(output);
+            }
+        }
     }
 
     /// An [`Observer`], which tells who leads.

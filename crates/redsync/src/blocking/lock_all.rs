@@ -1,5 +1,6 @@
 //! Several locks at once, for programs without async.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -8,8 +9,9 @@ use std::time::Duration;
 use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
 use crate::lock::caller::Caller;
-use crate::lock::fenced::MaybeFence;
+use crate::lock::fenced::{MaybeFence, Sealed};
 use crate::lock::lease::Lease;
+use crate::look::release_request::{ReleaseRequest, release_requested};
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, Instant};
 use crate::several::guards::{Guards as AsyncGuards, LostSignals, any, guards_methods, together};
@@ -21,12 +23,10 @@ impl Redsync {
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::blocking::Redsync::connect(["memory:"])?;
-    /// let guards = redsync.lock_all(["account:7", "account:3"]).lock()?;
-    /// guards.run(|lost| {
+    /// redsync.lock_all(["account:7", "account:3"]).run(|lost| {
     ///     // … prepare the transfer …
     ///     lost.check() // before the step that must not happen twice
     /// })??;
-    /// guards.unlock()?;
     /// # Ok(()) }
     /// ```
     pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
@@ -44,9 +44,34 @@ pub struct LockAll<F = ()> {
 option_methods!([F] LockAll<F>, locks.options);
 
 impl LockAll {
+    /// Acquires all locks, calls `work`, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
+        self.lock()?.run_and_release(work)
+    }
+
+    /// As `run`, but returns `None` in place of waiting; see [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
+        self.try_lock()?.map(|held| held.run_and_release(work)).transpose()
+    }
+
     /// The same locks, with a [`Fence`] for each; see [`redsync::LockAll::fenced`](crate::LockAll::fenced).
     pub fn fenced(self) -> LockAll<Fence> {
         LockAll { locks: self.locks.fenced(), thread: self.thread }
+    }
+}
+
+impl LockAll<Fence> {
+    /// Acquires all locks, calls `work` with the fence of each name, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    pub fn run<T>(&self, work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T) -> Result<T, Error> {
+        self.lock()?.run_with_fences(work)
+    }
+
+    /// As `run`, but returns `None` in place of waiting; see [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    pub fn try_run<T>(
+        &self,
+        work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
+    ) -> Result<Option<T>, Error> {
+        self.try_lock()?.map(|held| held.run_with_fences(work)).transpose()
     }
 }
 
@@ -62,6 +87,13 @@ impl<F: MaybeFence> LockAll<F> {
     pub fn lock(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.lock().await })?;
+        Ok(Guards::of(guards, &self.thread))
+    }
+
+    /// Acquires all locks if they are free, and fails if one is taken; see [`redsync::LockAll::lock_now`](crate::LockAll::lock_now).
+    pub fn lock_now(&self) -> Result<Guards<F>, Error> {
+        let locks = self.locks.clone().for_caller(Caller::this_thread());
+        let guards = self.thread.wait_for(async move { locks.lock_now().await })?;
         Ok(Guards::of(guards, &self.thread))
     }
 
@@ -89,7 +121,7 @@ pub struct Guards<F = ()> {
 impl<F> Guards<F> {
     /// The same guards for callers without async, on redsync's `thread`.
     pub(super) fn of(guards: AsyncGuards<F>, thread: &Arc<RuntimeThread>) -> Self {
-        let held = |guard| Guard { guard, thread: Arc::clone(thread) };
+        let held = |guard| Guard::of(guard, thread);
         Self { guards: guards.into_vec().into_iter().map(held).collect() }
     }
 
@@ -100,10 +132,22 @@ impl<F> Guards<F> {
     ///
     /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case, the result of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
-        let lost = self.lost();
-        lost.check()?;
-        let output = work(&lost);
-        lost.check().map(|()| output)
+        self.run_here(work)
+    }
+
+    pub(super) fn run_and_release<T>(self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
+        let output = self.run(work)?;
+        _ = self.unlock().inspect_err(crate::events::done_unreleased);
+        Ok(output)
+    }
+
+    /// Waits up to `within` for somebody to ask for the release of one of the locks; see [`Guard::release_requested`].
+    pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
+        let Some(first) = self.guards.first() else { return Ok(None) };
+        first.wait_up_to(
+            within,
+            any(self.iter().map(|guard| release_requested(guard.guard.leases())).collect()),
+        )
     }
 
     /// Extends all locks at once by their expiry; see [`redsync::Guards::extend`](crate::Guards::extend).
@@ -112,7 +156,10 @@ impl<F> Guards<F> {
         let Some(Guard { thread, .. }) = self.guards.first() else { return Ok(()) };
         let leases: Vec<_> = self.iter().map(|guard| guard.guard.leases()).collect();
         thread.wait_for(async move {
-            let extending = leases.iter().map(|leases| leases.extend(leases.config.timing.expiry));
+            let extending = leases.into_iter().map(|leases| async move {
+                leases.reconnect().await;
+                leases.extend(leases.config.timing.expiry).await
+            });
             together(extending).await.into_iter().collect()
         })
     }
@@ -122,6 +169,16 @@ impl<F> Guards<F> {
         let Some(thread) = self.guards.first().map(|guard| Arc::clone(&guard.thread)) else { return Ok(()) };
         let guards = self.into_vec().into_iter().map(|guard| guard.guard.with_fence(()));
         thread.wait_for(AsyncGuards::of(guards.collect()).unlock())
+    }
+}
+
+impl Guards<Fence> {
+    fn run_with_fences<T>(
+        self,
+        work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
+    ) -> Result<T, Error> {
+        let fences = self.fences();
+        self.run_and_release(|lost| work(fences, lost))
     }
 }
 

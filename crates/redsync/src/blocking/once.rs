@@ -7,7 +7,9 @@ use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
 use crate::lock::lost::LostSignal;
 use crate::options::LockOptions;
-use crate::several::once::{Guess, LastRun, Once as AsyncOnce, Record};
+use crate::several::once::{
+    Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, Record, Turn as AsyncTurn,
+};
 
 /// A job that runs once in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
 ///
@@ -53,14 +55,50 @@ impl Once {
         Self { once: self.once.run_if_unknown(runs), ..self }
     }
 
+    /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see [`redsync::Once::run`](crate::Once::run).
+    ///
+    /// The work's error is inside the `Option`. `run(work)?.transpose()?` keeps it.
+    pub fn run<T, E>(
+        &self,
+        work: impl FnOnce(&LostSignal) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Error> {
+        let Some(turn) = self.begin()? else { return Ok(None) };
+        let output = turn.run(work)?;
+        let (turn, has_succeeded) = (AsyncTurn::from_parts(turn.guard.guard, turn.record), output.is_ok());
+        let ended = self.thread.wait_for(async move {
+            turn.end(has_succeeded).await;
+            Ok(())
+        });
+        _ = ended.inspect_err(crate::events::done_unreleased);
+        Ok(Some(output))
+    }
+
     /// Waits for the caller's turn; see [`redsync::Once::begin`](crate::Once::begin).
     pub fn begin(&self) -> Result<Option<Turn>, Error> {
         let once = self.once.clone();
         let turn = self.thread.wait_for(async move { once.begin().await })?;
-        Ok(turn.map(|turn| {
-            let (guard, record) = turn.into_parts();
-            Turn { guard: Guard { guard, thread: Arc::clone(&self.thread) }, record }
-        }))
+        Ok(turn.map(|turn| Turn::of(turn, &self.thread)))
+    }
+
+    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself; see
+    /// [`redsync::Once::call`](crate::Once::call).
+    pub fn call(&self) -> Result<Option<JobCall>, Error> {
+        let once = self.once.clone();
+        let call = self.thread.wait_for(async move { once.call().await })?;
+        Ok(call.map(|call| JobCall { call, thread: Arc::clone(&self.thread) }))
+    }
+
+    /// As [`begin`](Once::begin), under a lock that the caller holds; see [`redsync::Once::begin_under`](crate::Once::begin_under).
+    pub fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
+        let (once, Guard { guard, thread }) = (self.once.clone(), guard);
+        let turn = self.thread.wait_for(async move { once.begin_under(guard, came_in).await })?;
+        Ok(turn.map(|turn| Turn::of(turn, &thread)))
+    }
+
+    /// Returns the time that the job is due for, or `None` if it has run; see [`redsync::Once::scheduled`](crate::Once::scheduled).
+    pub fn scheduled(&self) -> Result<Option<Duration>, Error> {
+        let once = self.once.clone();
+        self.thread.wait_for(async move { once.scheduled().await })
     }
 
     /// True if the job has run, and is not due again; see [`redsync::Once::is_done`](crate::Once::is_done).
@@ -76,6 +114,29 @@ impl Once {
     }
 }
 
+/// A call of a job that may be due. The blocking form of [`redsync::JobCall`](crate::JobCall).
+#[derive(Debug)]
+#[must_use = "a call does nothing until it begins"]
+pub struct JobCall {
+    call: AsyncJobCall,
+    thread: Arc<RuntimeThread>,
+}
+
+impl JobCall {
+    /// The second half of [`Once::begin`], under the job's lock; see [`redsync::JobCall::begin_under`](crate::JobCall::begin_under).
+    pub fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
+        let Guard { guard, thread } = guard;
+        let turn = self.thread.wait_for(self.call.begin_under(guard))?;
+        Ok(turn.map(|turn| Turn::of(turn, &thread)))
+    }
+
+    /// True if a run is recorded that makes this call needless; see [`redsync::JobCall::is_done`](crate::JobCall::is_done).
+    pub fn is_done(&self) -> Result<bool, Error> {
+        let call = self.call.copy();
+        self.thread.wait_for(async move { call.is_done().await })
+    }
+}
+
 /// The right to do a job in one period. The blocking form of [`redsync::Turn`](crate::Turn).
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller"]
@@ -85,6 +146,11 @@ pub struct Turn {
 }
 
 impl Turn {
+    fn of(turn: AsyncTurn, thread: &Arc<RuntimeThread>) -> Self {
+        let (guard, record) = turn.into_parts();
+        Self { guard: Guard::of(guard, thread), record }
+    }
+
     /// The lock that the job runs under.
     pub const fn guard(&self) -> &Guard {
         &self.guard
@@ -107,8 +173,20 @@ impl Turn {
 
     /// Records that the job has run, and releases the lock; see [`redsync::Turn::finish`](crate::Turn::finish).
     pub fn finish(self) -> Result<(), Error> {
-        let Self { guard, record } = self;
-        guard.thread.wait_for(async move { record.write().await })?;
+        let (guard, record) = self.split();
+        record()?;
         guard.unlock()
+    }
+
+    /// Ends the turn without recording anything, and returns the lock.
+    pub fn into_guard(self) -> Guard {
+        self.guard
+    }
+
+    /// Takes the turn apart: its lock, and a function that records the job as done; see [`redsync::Turn::split`](crate::Turn::split).
+    pub fn split(self) -> (Guard, impl FnOnce() -> Result<(), Error> + Send) {
+        let Self { guard, record } = self;
+        let thread = Arc::clone(&guard.thread);
+        (guard, move || thread.wait_for(async move { record.write().await }))
     }
 }

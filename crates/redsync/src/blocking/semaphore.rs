@@ -18,9 +18,7 @@ use crate::several::semaphore::{Permit as AsyncPermit, Semaphore as AsyncSemapho
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = Redsync::connect(["memory:"])?;
-/// let permit = redsync.semaphore("render", 3).acquire()?; // waits while three others work
-/// permit.run(|_lost| { /* … */ })?;
-/// permit.release()?;
+/// redsync.semaphore("render", 3).run(|_lost| { /* … */ })?; // waits while three others work
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
@@ -39,9 +37,31 @@ impl Redsync {
 }
 
 impl Semaphore {
+    /// Waits for a permit, calls `work`, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
+        self.acquire()?.guards.run_and_release(work)
+    }
+
+    /// As `run`, but returns `None` in place of waiting; see [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
+        self.try_acquire()?.map(|held| held.guards.run_and_release(work)).transpose()
+    }
+
     /// The same semaphore, with a [`Fence`] for each slot; see [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
     pub fn fenced(self) -> Semaphore<Fence> {
         Semaphore { semaphore: self.semaphore.fenced(), thread: self.thread }
+    }
+}
+
+impl Semaphore<Fence> {
+    /// Waits for a permit, calls `work` with its slot and fence, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    pub fn run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
+        self.acquire()?.run_with_fence(work)
+    }
+
+    /// As `run`, but returns `None` in place of waiting; see [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    pub fn try_run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<Option<T>, Error> {
+        self.try_acquire()?.map(|held| held.run_with_fence(work)).transpose()
     }
 }
 
@@ -75,6 +95,13 @@ impl<F: MaybeFence> Semaphore<F> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
         Ok(permit.map(|permit| self.held(permit)))
+    }
+
+    /// Acquires a permit if a slot is free, and fails if none is; see [`redsync::Semaphore::acquire_now`](crate::Semaphore::acquire_now).
+    pub fn acquire_now(&self) -> Result<Permit<F>, Error> {
+        let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
+        let permit = self.thread.wait_for(async move { semaphore.acquire_now().await })?;
+        Ok(self.held(permit))
     }
 
     fn held(&self, permit: AsyncPermit<F>) -> Permit<F> {
@@ -131,5 +158,10 @@ impl Permit<Fence> {
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
         self.guards.iter().filter_map(fence)
+    }
+
+    fn run_with_fence<T>(self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
+        let (slot, fence) = (self.slot(), self.guards.first_fence()?);
+        self.guards.run_and_release(|lost| work(slot, fence, lost))
     }
 }

@@ -112,15 +112,7 @@ impl Election {
         mut work: impl FnMut(Arc<Leadership>) -> W,
     ) -> Result<W::Output, Error> {
         loop {
-            let leadership = match self.campaign().await {
-                Ok(leadership) => Arc::new(leadership),
-                Err(error) if is_outage(&error) => {
-                    let clock = &self.mutex.redsync.core.clock;
-                    clock.sleep_until(clock.now() + Self::PAUSE).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let leadership = Arc::new(self.campaign_through_outages().await?);
             // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
             if let Ok(output) = leadership.run(work(Arc::clone(&leadership))).await {
                 if let Some(leadership) = Arc::into_inner(leadership) {
@@ -128,6 +120,19 @@ impl Election {
                     let _ = leadership.resign().await;
                 }
                 return Ok(output);
+            }
+        }
+    }
+
+    /// Campaigns until this candidate leads, or until an error comes that is no outage.
+    pub(crate) async fn campaign_through_outages(&self) -> Result<Leadership, Error> {
+        loop {
+            match self.campaign().await {
+                Err(error) if is_outage(&error) => {
+                    let clock = &self.mutex.redsync.core.clock;
+                    clock.sleep_until(clock.now() + Self::PAUSE).await;
+                }
+                ended => return ended,
             }
         }
     }

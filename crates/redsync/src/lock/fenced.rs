@@ -8,8 +8,8 @@ use crate::protocol::{Fence, InvalidOption};
 /// What a guard knows of its fence: `()` for a lock without fences, [`Fence`] for a lock with them. There is no third.
 ///
 /// ```
-/// async fn is_free<F: redsync::MaybeFence>(mutex: &redsync::Mutex<F>) -> Result<bool, redsync::Error> {
-///     Ok(mutex.try_lock().await?.is_some())
+/// async fn wait_until_free<F: redsync::MaybeFence>(mutex: &redsync::Mutex<F>) -> Result<(), redsync::Error> {
+///     mutex.lock().await?.unlock().await
 /// }
 /// ```
 pub trait MaybeFence: Sealed {}

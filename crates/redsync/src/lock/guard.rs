@@ -13,9 +13,11 @@ use crate::clock::until;
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::leases::{Closing, LeaseSet, Standing};
+use crate::lock::caller::Caller;
 use crate::lock::fenced::MaybeFence;
 use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, at_risk, unless_lost};
+use crate::lock::thread::on_thread;
 use crate::look::release_request::{ReleaseRequest, release_requested};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 
@@ -231,6 +233,43 @@ impl<F> Guard<F> {
         let output = self.run(work).await?;
         _ = self.unlock().await.inspect_err(events::done_unreleased);
         Ok(output)
+    }
+
+    /// Calls `work` on this thread if the guard is exclusive, and checks again when it returns.
+    pub(crate) fn run_here<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
+        let lost = self.lost();
+        lost.check()?;
+        let output = work(&lost);
+        lost.check().map(|()| output)
+    }
+
+    /// Calls `work` on a thread that may block and that owns the guard meanwhile.
+    pub(crate) async fn run_on_thread<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&LostSignal) -> T + Send + 'static,
+    ) -> Result<(Self, T), Error>
+    where
+        F: MaybeFence,
+    {
+        self.disown();
+        on_thread(self, |guard| guard.run_here(work)).await
+    }
+
+    pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&LostSignal) -> T + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        F: MaybeFence,
+    {
+        let (guard, output) = self.run_on_thread(work).await?;
+        _ = guard.unlock().await.inspect_err(events::done_unreleased);
+        Ok(output)
+    }
+
+    /// Notes that the guard ends without the caller that acquired it. So that caller does not wait for itself if it locks again.
+    pub(crate) fn disown(&self) {
+        self.leases.belongs_to(Caller::NONE);
     }
 
     /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.

@@ -11,4 +11,5 @@ pub(crate) mod lost;
 pub(crate) mod mutex;
 pub(crate) mod polling;
 pub(crate) mod rw_mutex;
+pub(crate) mod thread;
 pub(crate) mod waiting;

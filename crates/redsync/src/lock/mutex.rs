@@ -14,13 +14,14 @@ use crate::leases::{Core, LeaseSet};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
+use crate::lock::lost::LostSignal;
 use crate::lock::polling::{poll, try_once};
 use crate::lock::waiting::wait_in_queue;
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, Instant, InvalidOption, LockName, Ticket};
 use crate::redsync::Redsync;
 use crate::settings::Settings;
-use crate::wait::Way;
+use crate::wait::{Wait, Way};
 
 /// A lock by name, with its options: what [`Redsync::mutex`] returns.
 ///
@@ -47,6 +48,8 @@ option_methods!([F] Mutex<F>, options);
 
 impl Redsync {
     /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`] reserves. Go's redsync: `NewMutex`.
+    ///
+    /// **The name is the Redis key.** Choose one that your data does not use, such as `lock:orders:42` for the data at `orders:42`.
     ///
     /// This asks no node. A wrong name is an error when the mutex is first used.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
@@ -81,6 +84,9 @@ impl Redsync {
 impl Mutex {
     /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
     ///
+    /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle of `spawn` or `spawn_blocking`: that
+    /// work has begun before the lock is acquired.
+    ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then expires, and the event
     /// `work is done, but its release failed` has the error. That includes a release that finds the lease gone, because a node lost
     /// it or an operator forced it. Another client may then have worked at the same time. To act on that, use [`lock`](Mutex::lock) and
@@ -106,6 +112,73 @@ impl Mutex {
     /// Dropping the future drops `work`. The background releases the lock.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
+    }
+
+    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and `work` does not begin.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// match redsync.mutex("lock:cleanup").try_run(async { 17 }).await? {
+    ///     Some(rows) => println!("removed {rows} rows"),
+    ///     None => println!("another process cleans up"),
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`run`](Mutex::run).
+    pub async fn try_run<W: Future>(&self, work: W) -> Result<Option<W::Output>, Error> {
+        let Some(guard) = self.try_lock().await? else { return Ok(None) };
+        guard.run_and_release(work).await.map(Some)
+    }
+
+    /// As [`run`](Mutex::run), for work that blocks. Acquires the lock, and then calls `work` on a thread of tokio's
+    /// [blocking pool](tokio::task::spawn_blocking). The lock is held and renewed until `work` returns.
+    ///
+    /// A thread cannot be interrupted. So `work` gets a [`LostSignal`], to [`check`](LostSignal::check) before each critical step.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # let compress = |_file: &str| ();
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// redsync.mutex("lock:archive").run_blocking(move |lost| {
+    ///     for file in ["monday.log", "tuesday.log"] {
+    ///         lost.check()?;
+    ///         compress(file);
+    ///     }
+    ///     Ok::<_, redsync::Lost>(())
+    /// }).await??;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * Those of [`lock`](Mutex::lock). The work has not begun.
+    /// * [`Error::Lost`] if the lock is lost before the work returns. The call still waits for the work, and drops its result.
+    ///
+    /// # Panics
+    ///
+    /// If `work` panics. The lock is released.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropped while it waits for the lock, it never calls `work`. Dropped later, it does not stop `work`, and the lock is released
+    /// when `work` returns.
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&LostSignal) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.lock().await?.run_on_thread_and_release(work).await
     }
 
     /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier holder.
@@ -149,6 +222,42 @@ impl Mutex<Fence> {
         let guard = self.lock().await?;
         let fence = guard.fence();
         guard.run_and_release(async move { work(fence).await }).await
+    }
+
+    /// As `try_run` of a lock without fences, but passes the fence to the work: `try_run(|fence| async move { … })`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the work. The background releases the lock.
+    pub async fn try_run<W: Future>(
+        &self,
+        work: impl FnOnce(Fence) -> W,
+    ) -> Result<Option<W::Output>, Error> {
+        let Some(guard) = self.try_lock().await? else { return Ok(None) };
+        let fence = guard.fence();
+        guard.run_and_release(async move { work(fence).await }).await.map(Some)
+    }
+
+    /// As `run_blocking` of a lock without fences, but also passes the fence to the work: `run_blocking(|fence, lost| …)`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the lock is acquired, dropping the future does not stop `work`. The lock is released when it returns.
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Fence, &LostSignal) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let guard = self.lock().await?;
+        let fence = guard.fence();
+        guard.run_on_thread_and_release(move |lost| work(fence, lost)).await
     }
 }
 
@@ -217,7 +326,54 @@ impl<F: MaybeFence> Mutex<F> {
         acquiring.end(locked)?.fenced()
     }
 
-    /// Acquires the lock if it is free, without waiting. Returns `None` if it is taken. Go's redsync: `Mutex.TryLock`.
+    /// Acquires the lock if it is free, without waiting. A taken lock is an error, so `?` never goes on without the lock.
+    /// Go's redsync: `Mutex.TryLock`.
+    ///
+    /// It is [`lock`](Mutex::lock) with [`Wait::tries(1)`](Wait::tries), whatever [`wait`](Mutex::wait) says.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let mutex = redsync.mutex("lock:orders:42");
+    /// let guard = mutex.lock_now().await?;
+    /// assert_eq!(mutex.lock_now().await.unwrap_err().kind(), redsync::ErrorKind::Taken);
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Taken`] if the lock is taken, and those of [`try_lock`](Mutex::try_lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`try_lock`](Mutex::try_lock).
+    pub async fn lock_now(&self) -> Result<Guard<F>, Error> {
+        self.clone().wait(Wait::tries(1)).lock().await
+    }
+
+    /// Acquires the lock if it is free, without waiting. **A taken lock is `Ok(None)`, so `?` alone does not stop the caller.**
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// # let mutex = redsync.mutex("lock:orders:42");
+    /// // Right: the work runs only with the lock.
+    /// if let Some(guard) = mutex.try_lock().await? {
+    ///     // … the critical section …
+    ///     guard.unlock().await?;
+    /// }
+    ///
+    /// // WRONG: if the lock is taken, `_guard` is `None`, and the next line runs without the lock.
+    /// let _guard = mutex.try_lock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// Prefer [`try_run`](Mutex::try_run), which skips the work if the lock is taken, or [`lock_now`](Mutex::lock_now), which fails.
     ///
     /// # Errors
     ///

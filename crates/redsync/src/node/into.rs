@@ -12,17 +12,28 @@ use super::Node;
 ///
 /// Nodes of different types follow one another in [`Builder::nodes`](crate::Builder::nodes). Nothing else needs to implement
 /// this trait.
+///
+/// A pool or client of deadpool, bb8 or fred is no node. Pass its URL to [`Redsync::connect`](crate::Redsync::connect).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a node that redsync can lock on",
+    label = "not a node",
+    note = "for a pool or client of deadpool, bb8, fred or redis, pass its URL: `Redsync::connect([\"redis://127.0.0.1\"]).await?`",
+    note = "redsync opens its own connection to each server and shares it among all locks, so it needs no pool"
+)]
 pub trait IntoNodes {
     /// The nodes, in their order.
     fn into_nodes(self) -> Vec<Arc<dyn Node>>;
 }
 
+// Without this attribute, the compiler asks for `Node` in place of the advice above.
+#[diagnostic::do_not_recommend]
 impl<N: Node> IntoNodes for N {
     fn into_nodes(self) -> Vec<Arc<dyn Node>> {
         vec![Arc::new(self)]
     }
 }
 
+#[diagnostic::do_not_recommend]
 impl<N: Node> IntoNodes for Arc<N> {
     fn into_nodes(self) -> Vec<Arc<dyn Node>> {
         vec![self]

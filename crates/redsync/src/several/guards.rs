@@ -1,5 +1,6 @@
 //! Several held locks, as one.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{Future, pending, poll_fn};
@@ -9,12 +10,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::error::{Error, Lost};
+use crate::events;
 use crate::leases::LeaseSet;
 use crate::lock::caller::Caller;
-use crate::lock::fenced::MaybeFence;
+use crate::lock::fenced::{MaybeFence, Sealed};
 use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, unless_lost};
+use crate::lock::thread::on_thread;
 use crate::look::release_request::ReleaseRequest;
 use crate::protocol::{Fence, Instant};
 pub(crate) use crate::sync::together;
@@ -110,6 +113,26 @@ impl<F> Guards<F> {
         unless_lost(self.lost(), LostSignals::check, pin!(work)).await
     }
 
+    pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
+        let output = self.run(work).await?;
+        _ = self.unlock().await.inspect_err(events::done_unreleased);
+        Ok(output)
+    }
+
+    /// Calls `work` on a thread that may block and that owns the guards meanwhile.
+    pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&LostSignals) -> T + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        F: MaybeFence,
+    {
+        self.iter().for_each(Guard::disown);
+        let (guards, output) = on_thread(self, |guards| guards.run_here(work)).await?;
+        _ = guards.unlock().await.inspect_err(events::done_unreleased);
+        Ok(output)
+    }
+
     /// Extends all locks at once: they last for their expiry from now on. See [`Guard::extend`].
     ///
     /// # Errors
@@ -139,26 +162,20 @@ impl<F> Guards<F> {
     }
 }
 
-/// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the fences.
-impl From<Guards<Fence>> for Guards {
-    fn from(guards: Guards<Fence>) -> Self {
-        Self::of(guards.into_vec().into_iter().map(Guard::from).collect())
-    }
-}
-
-/// One lock, for code that takes several.
-impl<F> From<Guard<F>> for Guards<F> {
-    fn from(guard: Guard<F>) -> Self {
-        Self::of(vec![guard])
-    }
-}
-
 /// What async and blocking `Guards` have in common. It uses the names of the module that calls it.
 macro_rules! guards_methods {
     () => {
         impl<F> Guards<F> {
             pub(crate) fn into_vec(mut self) -> Vec<Guard<F>> {
                 std::mem::take(&mut self.guards)
+            }
+
+            /// Calls `work` on this thread if all locks are exclusive, and checks again when it returns.
+            fn run_here<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
+                let lost = self.lost();
+                lost.check()?;
+                let output = work(&lost);
+                lost.check().map(|()| output)
             }
 
             /// The guards of the single locks, in the order of their names.
@@ -201,6 +218,32 @@ macro_rules! guards_methods {
             /// [`Guard::into_lease`].
             pub fn into_leases(self) -> Vec<Lease> {
                 self.into_vec().into_iter().map(Guard::into_lease).collect()
+            }
+        }
+
+        impl Guards<Fence> {
+            /// The fence of each lock, by the lock's name.
+            pub(crate) fn fences(&self) -> BTreeMap<String, Fence> {
+                self.iter().map(|guard| (guard.name().as_str().to_owned(), guard.fence())).collect()
+            }
+
+            /// The fence of the first lock: of the only one, for a permit of one slot.
+            pub(crate) fn first_fence(&self) -> Result<Fence, Error> {
+                Sealed::of(self.iter().next().map(Guard::fence))
+            }
+        }
+
+        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the fences.
+        impl From<Guards<Fence>> for Guards {
+            fn from(guards: Guards<Fence>) -> Self {
+                Self { guards: guards.into_vec().into_iter().map(Guard::from).collect() }
+            }
+        }
+
+        /// One lock, for code that takes several.
+        impl<F> From<Guard<F>> for Guards<F> {
+            fn from(guard: Guard<F>) -> Self {
+                Self { guards: vec![guard] }
             }
         }
 

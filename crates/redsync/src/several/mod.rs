@@ -5,4 +5,5 @@ pub(crate) mod guards;
 pub(crate) mod lock_all;
 pub(crate) mod mark;
 pub(crate) mod once;
+mod running;
 pub(crate) mod semaphore;

@@ -9,8 +9,10 @@ use std::time::Duration;
 use self::marks::{Answer, Came, Marks, Undecided};
 pub use self::marks::{Guess, LastRun};
 use crate::error::{Error, Lost};
+use crate::events;
 use crate::inspect::LockState;
 use crate::lock::guard::Guard;
+use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex;
 use crate::options::LockOptions;
 use crate::protocol::{Instant, InvalidOption};
@@ -95,6 +97,23 @@ impl Once {
     /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`. Returns `None` if the job has
     /// run.
     ///
+    /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the event `job failed` then tells of it.
+    /// To keep the error:
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # async fn send_report() -> std::io::Result<()> { Ok(()) }
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
+    /// // The first `?` is for the lock, the second for the work.
+    /// report.run(send_report()).await?.transpose()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// The lock is released after failed work, too, so the next caller gets the turn at once.
+    ///
     /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does. The next caller may then do the job again.
     ///
     /// # Errors
@@ -110,9 +129,27 @@ impl Once {
     ) -> Result<Option<Result<T, E>>, Error> {
         let Some(turn) = self.begin().await? else { return Ok(None) };
         let output = turn.run(work).await?;
-        if output.is_ok() {
-            _ = turn.finish().await.inspect_err(crate::events::done_unreleased);
-        }
+        turn.end(output.is_ok()).await;
+        Ok(Some(output))
+    }
+
+    /// As [`run`](Once::run), for work that blocks; see [`Mutex::run_blocking`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work returns.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the caller has the turn, dropping the future does not stop `work`. The lock is released when it returns. The job is then not
+    /// recorded, so the next caller does it again.
+    pub async fn run_blocking<T: Send + 'static, E: Send + 'static>(
+        &self,
+        work: impl FnOnce(&LostSignal) -> Result<T, E> + Send + 'static,
+    ) -> Result<Option<Result<T, E>>, Error> {
+        let Some(Turn { guard, record }) = self.begin().await? else { return Ok(None) };
+        let (guard, output) = guard.run_on_thread(work).await?;
+        Turn { guard, record }.end(output.is_ok()).await;
         Ok(Some(output))
     }
 
@@ -304,6 +341,12 @@ impl JobCall {
         let asked = self.job.marks()?.ask_once(Some(self.came)).await;
         Ok(matches!(asked.map_err(|undecided| undecided.error)?, Answer::Done(_)))
     }
+
+    /// The same call, for a question on another thread. It is not `Clone`, because a call begins only once.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn copy(&self) -> Self {
+        Self { job: self.job.clone(), came: self.came, came_in: self.came_in }
+    }
 }
 
 /// The right to do a job in one period: what [`Once::begin`] returns.
@@ -364,6 +407,17 @@ impl Turn {
         self.guard.unlock().await
     }
 
+    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets the work's result in any case.
+    pub(crate) async fn end(self, has_succeeded: bool) {
+        let ended = if has_succeeded {
+            self.finish().await
+        } else {
+            events::job_failed(self.guard.name());
+            self.guard.unlock().await
+        };
+        _ = ended.inspect_err(events::done_unreleased);
+    }
+
     /// Ends the turn without recording anything, and returns the lock.
     pub fn into_guard(self) -> Guard {
         self.guard
@@ -382,6 +436,11 @@ impl Turn {
     #[cfg(feature = "blocking")]
     pub(crate) fn into_parts(self) -> (Guard, Record) {
         (self.guard, self.record)
+    }
+
+    #[cfg(feature = "blocking")]
+    pub(crate) const fn from_parts(guard: Guard, record: Record) -> Self {
+        Self { guard, record }
     }
 }
 

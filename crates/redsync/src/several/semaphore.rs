@@ -162,6 +162,19 @@ impl<F: MaybeFence> Semaphore<F> {
         }
     }
 
+    /// Acquires a permit if a slot is free, without waiting. It is an error if none is; see [`Mutex::lock_now`].
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Taken`] if all slots are taken, and those of [`try_acquire`](Semaphore::try_acquire).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`try_acquire`](Semaphore::try_acquire).
+    pub async fn acquire_now(&self) -> Result<Permit<F>, Error> {
+        Permit::of(self.call(1)?.try_acquire().await?)
+    }
+
     fn call(&self, permits: u32) -> Result<Collecting, Error> {
         Collecting::begin(&self.mutex, self.caller, self.slots, permits)
     }
