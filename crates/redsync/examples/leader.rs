@@ -19,7 +19,7 @@ pub(crate) async fn main() -> Result<(), redsync::Error> {
 
     let mut candidates = JoinSet::new();
     for number in 1..=3 {
-        let election = redsync.election("scheduler").owner(format!("10.0.0.{number}:8080"));
+        let election = redsync.election("lock:scheduler").owner(format!("10.0.0.{number}:8080"));
         candidates.spawn(async move {
             let work = election.lead(|leadership| async move {
                 println!("10.0.0.{number} leads in term {}", leadership.term());
@@ -31,7 +31,7 @@ pub(crate) async fn main() -> Result<(), redsync::Error> {
     }
 
     // Any process can ask who leads, without being a candidate.
-    let mut observer = redsync.election("scheduler").observe().every(Duration::from_millis(50));
+    let mut observer = redsync.election("lock:scheduler").observe().every(Duration::from_millis(50));
     loop {
         tokio::select! {
             state = observer.next() => match state? {

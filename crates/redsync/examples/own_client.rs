@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:6379".into());
     let redsync = Redsync::new(RedisNode::with_client(PlainClient::connect(&address).await?))?;
 
-    let guard = redsync.mutex("own-client").lock().await?;
+    let guard = redsync.mutex("lock:own-client").lock().await?;
     println!("held for {:?} by {}", guard.remaining(), guard.token());
     guard.unlock().await?;
     Ok(())

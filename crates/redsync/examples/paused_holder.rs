@@ -42,7 +42,7 @@ async fn work(directory: &Path, amount: i64, fenced: bool) -> Result<(), Box<dyn
     let account = Account { rows: Connection::open(directory.join("account.db"))?, fenced };
     // A guard renews itself, but not while its process is paused. Renewal is off here: a pause during a
     // renewal would keep the lock file blocked.
-    let mutex = redsync.mutex("account").expiry(EXPIRY).renew(false).fenced();
+    let mutex = redsync.mutex("lock:account").expiry(EXPIRY).renew(false).fenced();
     loop {
         let guard = mutex.lock().await?;
         let Some(balance) = account.read(guard.fence())? else {

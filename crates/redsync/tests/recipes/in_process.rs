@@ -57,7 +57,7 @@ impl User for InProcessUser<'_> {
 #[tokio::test]
 async fn a_guard_of_a_fenced_lock_has_a_fence() -> Result<(), redsync::Error> {
     let redsync = Redsync::connect(["memory:"]).await?;
-    let guard = redsync.mutex("orders:42").fenced().lock().await?;
+    let guard = redsync.mutex("lock:orders:42").fenced().lock().await?;
     let fence: Fence = guard.fence();
     guard.extend().await?;
     assert_eq!(guard.fence(), fence);

@@ -26,7 +26,7 @@ fn tests_read_every_code_block_of_the_page() {
     assert_eq!(
         starts,
         [
-            "rust: let guard = redsync.mutex(\"orders:42\").fenced().lock().await?;",
+            "rust: let guard = redsync.mutex(\"lock:orders:42\").fenced().lock().await?;",
             "sql: CREATE TABLE account (id TEXT PRIMARY KEY, balance BIGINT NOT NULL, fence BIGINT NOT NULL);",
             "sql: ALTER TABLE account ADD COLUMN fence BIGINT NOT NULL DEFAULT 0;",
             "sql: UPDATE account SET balance = $1, fence = $2 WHERE id = $3 AND fence <= $2;",
