@@ -87,7 +87,7 @@ impl Redsync {
     ///
     /// As [`Builder::build`], and [`Error::Runtime`] if the thread does not start.
     pub fn build(builder: Builder) -> Result<Self, Error> {
-        let redsync = builder.build()?;
+        let redsync = builder.for_another_runtime().build()?;
         let thread = RuntimeThread::start(redsync.clone())?;
         Ok(Self { redsync, thread: Arc::new(thread) })
     }

@@ -143,7 +143,7 @@ pub(crate) fn certificate_file_unusable(error: &str) {
     tracing::warn!(%error, "certificate file is unusable; its last good content stays in use");
 }
 
-/// No runtime is left to release a lock.
+/// The runtime has ended, and no majority has confirmed the release of a lock in time.
 pub(crate) fn unsent(lock: &LockName, expiry: Duration) {
     tracing::warn!(
         %lock,

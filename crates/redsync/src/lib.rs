@@ -90,6 +90,7 @@ pub mod blocking;
 pub mod clock;
 mod error;
 mod events;
+mod fork;
 #[cfg(test)]
 mod fuzz;
 pub mod inspect;
@@ -103,6 +104,8 @@ mod pages;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod redsync;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis nodes have connections"))]
+mod residents;
 mod settings;
 mod several;
 mod sync;

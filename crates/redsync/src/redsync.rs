@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::ask::Returned;
 use crate::background::{Keeper, TaskTracker, Tickets, Waiters};
-use crate::clock::{Clock, SystemClock, until};
+use crate::clock::{Clock, SystemClock, TokioClock, until};
 use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
 use crate::leases::Core;
@@ -105,7 +105,7 @@ impl Redsync {
     pub fn builder() -> Builder {
         Builder {
             nodes: Vec::new(),
-            clock: Arc::new(SystemClock),
+            clock: None,
             owner: None,
             restart_guard: None,
             max_expiry: None,
@@ -166,14 +166,19 @@ impl Redsync {
     /// Waits until the background has released all guards that were dropped, and all attempts that were cancelled. Waits for
     /// `within` at most. Returns true if all is done.
     ///
-    /// Call it before the program exits, so that these locks are free at once and do not have to expire.
+    /// Call it before [`std::process::exit`], or to choose how long the end of the program waits for these releases. A runtime that
+    /// ends waits for them by itself, unless this call has timed out: for 400 ms after the last answer, and 3 s in all.
     ///
     /// # Cancel safety
     ///
     /// May be dropped at any point. The work goes on as long as the runtime does.
     pub async fn drain(&self, within: Duration) -> bool {
         let end = self.core.clock.now() + within;
-        until(&*self.core.clock, Some(end), self.core.tasks.drain()).await.is_some()
+        let is_done = until(&*self.core.clock, Some(end), self.core.tasks.drain()).await.is_some();
+        if !is_done {
+            self.core.tasks.give_up();
+        }
+        is_done
     }
 
     /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes when all dropped guards
@@ -250,7 +255,7 @@ impl fmt::Debug for Redsync {
 #[must_use = "a builder does nothing until it is built"]
 pub struct Builder {
     nodes: Vec<Listed>,
-    clock: Arc<dyn Clock>,
+    clock: Option<Arc<dyn Clock>>,
     owner: Option<String>,
     restart_guard: Option<bool>,
     max_expiry: Option<Duration>,
@@ -319,8 +324,10 @@ impl Builder {
     }
 
     /// The clock that measures validity and wakes sleepers. Default: [`SystemClock`]. Another clock is for tests.
+    ///
+    /// If tokio's time is paused and all nodes are the URL `memory:`, the default is [`TokioClock`].
     pub fn clock(mut self, clock: impl Clock) -> Self {
-        self.clock = Arc::new(clock);
+        self.clock = Some(Arc::new(clock));
         self
     }
 
@@ -369,6 +376,13 @@ impl Builder {
         Ok(redsync)
     }
 
+    /// Keeps the default clock from following the caller's runtime, because another one does the work.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn for_another_runtime(mut self) -> Self {
+        self.clock.get_or_insert_with(|| Arc::new(SystemClock));
+        self
+    }
+
     /// Builds the [`Redsync`] without connecting to any node. The first request to a node connects.
     ///
     /// # Errors
@@ -377,6 +391,15 @@ impl Builder {
     /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
+        // No other client shares such a node, so none can disagree about the time.
+        let is_private = |node: &Listed| matches!(node, Listed::Url(url) if url == "memory:");
+        let clock: Arc<dyn Clock> = match self.clock {
+            Some(clock) => clock,
+            None if self.nodes.iter().all(is_private) && TokioClock::is_paused() => {
+                Arc::new(TokioClock::new())
+            }
+            None => Arc::new(SystemClock),
+        };
         let mut nodes: Vec<Arc<dyn Node>> = Vec::with_capacity(self.nodes.len());
         for listed in self.nodes {
             let node = match listed {
@@ -384,7 +407,7 @@ impl Builder {
                 Listed::Url(url) if self.credentials.is_some() && node::names_a_server(&url) => {
                     Arc::new(node::redis::RedisNode::open_with(&url, self.credentials.as_ref())?)
                 }
-                Listed::Url(url) => node::open(&url, &self.clock)?,
+                Listed::Url(url) => node::open(&url, &clock)?,
                 Listed::Node(node) => node,
             };
             let name = node.to_string();
@@ -401,7 +424,7 @@ impl Builder {
                 *node = Arc::new(Voter::new(Arc::clone(node), index, Arc::clone(identities)));
             }
         }
-        let (nodes, clock, tasks) = (nodes.into_boxed_slice(), self.clock, TaskTracker::new());
+        let (nodes, tasks) = (nodes.into_boxed_slice(), TaskTracker::new());
         let keeper = Keeper::new(Arc::clone(&clock));
         let may_fail_over = nodes.iter().any(|node| node.may_fail_over());
         let max_expiry = self.max_expiry.or(may_fail_over.then_some(Self::DEFAULT_MAX_EXPIRY));

@@ -25,6 +25,7 @@ pub fn drawn_reader_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) ->
 fn random_bytes() -> [u8; Token::RANDOM_BYTES] {
     let mut random = [0; Token::RANDOM_BYTES];
     rand::rng().fill_bytes(&mut random);
+    crate::fork::salt(&mut random);
     random
 }
 

@@ -471,19 +471,33 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
     assert!(took < EXPIRY / 2, "the runtime was blocked for {took:?}");
 }
 
+/// Drops a guard after its runtime, and after `meanwhile`. Returns the number of warnings.
+fn drop_after(runtime: Runtime, server: &RedisServer, meanwhile: impl FnOnce()) -> usize {
+    let redsync = runtime.block_on(connect_to(server));
+    let guard: Guard = runtime.block_on(redsync.mutex("orders:42").lock()).unwrap();
+    drop(runtime);
+    meanwhile();
+    in_time(move || {
+        let warnings = Warnings::default();
+        tracing::subscriber::with_default(warnings.clone(), || drop(guard));
+        warnings.0.load(Ordering::SeqCst)
+    })
+}
+
 #[test]
-fn a_guard_dropped_after_its_runtime_warns_and_does_not_panic() {
+fn a_guard_dropped_after_its_runtime_is_released() {
     for runtime in runtimes() {
         let server = RedisServer::start();
-        let warnings = in_time(move || {
-            let redsync = runtime.block_on(connect_to(&server));
-            let guard: Guard = runtime.block_on(redsync.mutex("orders:42").lock()).unwrap();
-            drop(runtime);
-            let warnings = Warnings::default();
-            tracing::subscriber::with_default(warnings.clone(), || drop(guard));
-            warnings.0.load(Ordering::SeqCst)
-        });
-        assert_eq!(warnings, 1);
+        assert_eq!(drop_after(runtime, &server, || ()), 0);
+        assert_eq!(server.get("orders:42"), None);
+    }
+}
+
+#[test]
+fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
+    for runtime in runtimes() {
+        let server = RedisServer::start();
+        assert_eq!(drop_after(runtime, &server, || server.pause()), 1);
     }
 }
 

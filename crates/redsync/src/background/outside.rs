@@ -5,10 +5,12 @@
 //! renewals. A task that another thread spawns or wakes goes to the queue that all workers serve.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{LazyLock, mpsc};
+use std::sync::mpsc;
 use std::thread;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::fork::PerProcess;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -16,7 +18,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) fn outside(runtime: &Handle, job: impl FnOnce() + Send + 'static) {
     // A runtime of one thread has no other worker.
     let has_workers = !matches!(runtime.runtime_flavor(), RuntimeFlavor::CurrentThread);
-    match has_workers.then(|| JOBS.as_ref()).flatten() {
+    match has_workers.then(|| JOBS.get_or_init(start).as_ref()).flatten() {
         // A closed channel returns the job.
         Some(jobs) => {
             if let Err(mpsc::SendError(job)) = jobs.send(Box::new(job)) {
@@ -28,7 +30,9 @@ pub(super) fn outside(runtime: &Handle, job: impl FnOnce() + Send + 'static) {
 }
 
 /// The jobs of the process's one such thread. `None` if the system gives no thread.
-static JOBS: LazyLock<Option<mpsc::Sender<Job>>> = LazyLock::new(|| {
+static JOBS: PerProcess<Option<mpsc::Sender<Job>>> = PerProcess::new();
+
+fn start() -> Option<mpsc::Sender<Job>> {
     let (sender, jobs) = mpsc::channel::<Job>();
     let work = move || {
         for job in jobs {
@@ -37,7 +41,7 @@ static JOBS: LazyLock<Option<mpsc::Sender<Job>>> = LazyLock::new(|| {
         }
     };
     thread::Builder::new().name("redsync-keeper".into()).stack_size(STACK).spawn(work).ok().map(|_| sender)
-});
+}
 
 /// Jobs only put tasks into queues.
 const STACK: usize = 256 * 1024;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
+use super::rescue::{Cover, Rescues};
 use crate::clock::{Clock, Sleep};
 use crate::sync::Mutex;
 
@@ -28,12 +29,14 @@ pub(crate) struct TaskTracker {
     tasks: Arc<TaskCount>,
     retries: Arc<TaskCount>,
     batches: Arc<Batches>,
+    rescues: Arc<Rescues>,
 }
 
 type BatchedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl TaskTracker {
     pub(crate) fn new() -> Self {
+        crate::fork::notice();
         Self::default()
     }
 
@@ -75,6 +78,11 @@ impl TaskTracker {
         self.home.get().cloned().or_else(|| Handle::try_current().ok()).or_else(|| self.first.get().cloned())
     }
 
+    /// Returns the means to finish a release that the caller is about to [`run`](Self::run), should its runtime end first.
+    pub(crate) fn cover(&self) -> Arc<Cover> {
+        self.rescues.cover(self.runtime().as_ref().map(Handle::id))
+    }
+
     /// Counts as a task for a caller that is about to start one.
     pub(crate) fn announce(&self) -> Running {
         Running::begin(&self.tasks)
@@ -84,6 +92,11 @@ impl TaskTracker {
     pub(crate) fn begin_chase(&self) -> Option<Running> {
         let running = Running::begin(&self.retries);
         (self.retries.running.load(Ordering::Relaxed) <= MOST_RETRIES).then_some(running)
+    }
+
+    /// Records that the program's own wait for the tasks has timed out. The end of the runtime does not wait for them again.
+    pub(crate) fn give_up(&self) {
+        self.rescues.set_given_up(true);
     }
 
     /// Completes when no task is running.

@@ -1,4 +1,4 @@
-//! Monotonic time that counts suspended time, and a clock that tests drive.
+//! Monotonic time that counts suspended time, and clocks for tests: one that they drive, and one that follows tokio's.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -17,6 +17,7 @@
 //! ```
 
 mod driven;
+mod runtime;
 mod system;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use std::pin::Pin;
 use std::task::Waker;
 
 pub use self::driven::DrivenClock;
+pub use self::runtime::TokioClock;
 pub use self::system::SystemClock;
 #[cfg(feature = "redis")]
 pub(crate) use self::system::coarse_now;

@@ -92,7 +92,6 @@ mod alarm {
     use std::os::fd::OwnedFd;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::pin::Pin;
-    use std::sync::OnceLock;
     use std::task::{Context, Poll};
     use std::{io, thread};
 
@@ -103,6 +102,7 @@ mod alarm {
 
     use super::{Clock, Instant, Sleep, SystemClock};
     use crate::clock::{Sleeper, Sleepers};
+    use crate::fork::PerProcess;
     use crate::sync::Mutex;
 
     pub(super) struct Alarm {
@@ -119,7 +119,7 @@ mod alarm {
     impl Alarm {
         /// The process's alarm, which starts at the first call. `None` if the system gives no timer or no thread.
         pub(super) fn of_this_process() -> Option<&'static Self> {
-            static ALARM: OnceLock<Option<&'static Alarm>> = OnceLock::new();
+            static ALARM: PerProcess<Option<&'static Alarm>> = PerProcess::new();
             *ALARM.get_or_init(|| Self::start().ok())
         }
 

@@ -66,14 +66,20 @@ impl LeaseSet {
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
         let Some(quarantine) = self.config.settings.quarantine else { return Ok(()) };
         let (mut votes, mut withheld) = (0, Vec::new());
-        for (_, node) in self.core.nodes.iter().enumerate().filter(|(index, _)| self.is_granted_on(*index)) {
-            let uptime = uptime_if(node.may_fail_over(), &**node, &self.config.claim.name).await;
+        let voters = self.core.everyone().filter(|index| self.is_granted_on(*index));
+        let mut uptimes = self.core.ask(RequestKind::Look, voters, self.config.timing.timeout, |node| {
+            let name = self.name();
+            async move { uptime_if(node.may_fail_over(), &*node, &name).await }
+        });
+        while votes < self.core.quorum.majority()
+            && let Some((index, uptime)) = uptimes.next().await
+        {
             match uptime.map(|uptime| quarantine.vote(uptime, self.core.clock.now().saturating_since(sent))) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
-                    withheld.push(NodeError::Withheld { node: node.to_string(), wait });
+                    withheld.push(NodeError::Withheld { node: self.node_name(index), wait });
                 }
-                Err(source) => withheld.push(NodeError::Failed { node: node.to_string(), source }),
+                Err(error) => withheld.push(error),
             }
         }
         match withheld.is_empty() || votes >= self.core.quorum.majority() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{LeaseSet, Standing};
 use crate::ask::{Answers, Ballot, Hear, Returned};
+use crate::background::{Cover, Progress};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Extended, IfFree, Released};
@@ -121,8 +122,7 @@ impl LeaseSet {
         Some(Closing { leases: Arc::clone(self), voters, until, may_be_overtaken })
     }
 
-    /// Calls `decided` once the outcome is certain. If nodes must be asked and there is no runtime, never calls
-    /// `decided`.
+    /// Calls `decided` once the outcome is certain, unless the process exits first.
     fn release_in_background(self: &Arc<Self>, decided: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let now = self.core.clock.now();
         let is_open = {
@@ -141,17 +141,9 @@ impl LeaseSet {
             }));
             return;
         }
-        let mut unsent = Unsent { leases: Arc::clone(self), was_sent: false };
-        // If there is no runtime, the task is dropped, and `Unsent` reports that.
-        self.core.tasks.run(self.core.leaving.track(self.name(), async move {
-            let leases = &unsent.leases;
-            let mut ballot = leases.ask_to_release(false, leases.core.clock.now());
-            ballot.decide(true).await;
-            decided(ballot.result(&leases.config.claim.name));
-            ballot.finish().await;
-            unsent.was_sent = true;
-            unsent.leases.retry_release().await;
-        }));
+        let errand = Errand { leases: Arc::clone(self), closing: None, decided: Some(decided) };
+        let unsent = Unsent::new(errand);
+        self.core.tasks.run(self.core.leaving.track(self.name(), unsent.send()));
     }
 
     /// Sends the release again while some node may have the token: the node may have been out of reach, or an older request may
@@ -251,27 +243,10 @@ pub(crate) struct Closing {
 }
 
 impl Closing {
-    /// Closes the lock in the background, and calls `decided` once the outcome is certain. If there is no runtime, never calls
-    /// `decided`: the leases then expire.
+    /// Closes the lock in the background. Calls `decided` once the outcome is certain, unless the process exits first.
     pub(crate) fn run(self, decided: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let shared = Arc::clone(&self.leases.core);
-        let unsent = Unsent { leases: Arc::clone(&self.leases), was_sent: false };
-        // If there is no runtime, the task is dropped, and `Unsent` reports that.
-        shared.tasks.run(async move {
-            let (leases, core, mut unsent) = (&self.leases, &self.leases.core, unsent);
-            let shared = Arc::clone(leases);
-            let hear = move |index, returned: Returned<_>| shared.vote_of(index, returned?);
-            let mut ballot = self.send().ballot(Operation::Unlock, hear);
-            ballot.decide(leases.config.options().fail_fast).await;
-            decided(ballot.result(&leases.config.claim.name));
-            ballot.finish().await;
-            unsent.was_sent = true;
-            if self.may_be_overtaken {
-                // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
-                core.clock.sleep_until(core.clock.now() + leases.config.timing.timeout).await;
-                self.send().finish().await;
-            }
-        });
+        let (core, leases) = (Arc::clone(&self.leases.core), Arc::clone(&self.leases));
+        core.tasks.run(Unsent::new(Errand { leases, closing: Some(self), decided: Some(decided) }).send());
     }
 
     /// Sets the leases to the rest of the time.
@@ -289,20 +264,104 @@ impl Closing {
     }
 }
 
-/// A release that no caller waits for. Records an event if its task is dropped before every node has answered or
-/// timed out.
-struct Unsent {
+/// Hears the outcome of a release in the background.
+trait Decided: FnOnce(Result<(), Error>) + Send + 'static {}
+
+impl<D: FnOnce(Result<(), Error>) + Send + 'static> Decided for D {}
+
+/// A release in the background. It may be interrupted and sent again.
+struct Errand<D> {
     leases: Arc<LeaseSet>,
-    was_sent: bool,
+    /// Present if the lock must stay closed for a while.
+    closing: Option<Closing>,
+    decided: Option<D>,
 }
 
-impl Drop for Unsent {
-    fn drop(&mut self) {
-        if !self.was_sent {
-            self.leases.expect_no_grants();
-            let claim = &self.leases.config.claim;
-            events::unsent(&claim.name, claim.expiry.as_duration());
+impl<D: Decided> Errand<D> {
+    /// Completes when every node has answered or timed out.
+    async fn send(&mut self, progress: Option<Progress>) {
+        let leases = Arc::clone(&self.leases);
+        match &self.closing {
+            None => self.hear(leases.ask_to_release(false, leases.core.clock.now()), true, progress).await,
+            Some(closing) => {
+                let fail_fast = leases.config.options().fail_fast;
+                let hear = move |index, returned: Returned<_>| leases.vote_of(index, returned?);
+                let ballot = closing.send().ballot(Operation::Unlock, hear);
+                self.hear(ballot, fail_fast, progress).await;
+            }
         }
+    }
+
+    async fn hear<T>(
+        &mut self,
+        mut ballot: Ballot<T, impl Hear<T>>,
+        fail_fast: bool,
+        mut progress: Option<Progress>,
+    ) {
+        ballot.decide(fail_fast).await;
+        let result = ballot.result(&self.leases.config.claim.name);
+        // If the outcome was certain before, this round asks only the nodes that were late.
+        let mut has_answered = true;
+        if let Some(decided) = self.decided.take() {
+            has_answered = !matches!(result, Err(Error::NoQuorum { .. }));
+            decided(result);
+        }
+        if let Some(progress) = &mut progress {
+            progress.decided(has_answered);
+        }
+        ballot.finish().await;
+    }
+
+    /// Sends the request again where once may not be enough.
+    async fn follow_up(self) {
+        match &self.closing {
+            None => self.leases.retry_release().await,
+            Some(closing) if closing.may_be_overtaken => {
+                // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
+                let clock = &self.leases.core.clock;
+                clock.sleep_until(clock.now() + self.leases.config.timing.timeout).await;
+                closing.send().finish().await;
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// An errand in a runtime of the program. If that drops it before every node has answered or timed out, it is rescued.
+struct Unsent<D: Decided> {
+    errand: Option<Errand<D>>,
+    cover: Arc<Cover>,
+}
+
+impl<D: Decided> Unsent<D> {
+    fn new(errand: Errand<D>) -> Self {
+        Self { cover: errand.leases.core.tasks.cover(), errand: Some(errand) }
+    }
+
+    async fn send(mut self) {
+        if let Some(errand) = &mut self.errand {
+            errand.send(None).await;
+        }
+        let errand = self.errand.take();
+        drop(self);
+        if let Some(errand) = errand {
+            errand.follow_up().await;
+        }
+    }
+}
+
+impl<D: Decided> Drop for Unsent<D> {
+    fn drop(&mut self) {
+        let Some(mut errand) = self.errand.take() else { return };
+        let leases = Arc::clone(&errand.leases);
+        leases.expect_no_grants();
+        let (expiry, running) = (leases.config.claim.expiry.as_duration(), leases.core.tasks.announce());
+        self.cover.rescue(leases.name(), expiry, |progress| async move {
+            let _running = running;
+            leases.core.connect(Some(&leases.config.claim.name)).await;
+            errand.send(Some(progress)).await;
+            errand.follow_up().await;
+        });
     }
 }
 

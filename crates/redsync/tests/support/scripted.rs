@@ -59,6 +59,7 @@ pub(crate) type Apply = Answer<'static, ()>;
 struct State {
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
+    may_fail_over: bool,
     list: Option<Vec<Listed>>,
     relay: Option<Relay>,
     requests: Vec<Request>,
@@ -88,6 +89,13 @@ impl Scripted {
     {
         let script: Script = Arc::new(move |request, apply| Box::pin(script(request, apply)));
         self.state().scripts.extend(kinds.iter().map(|kind| (*kind, Arc::clone(&script))));
+    }
+
+    /// Lets the node say that another server may take its place, and never since when it is the primary.
+    pub(crate) fn hangs_in_a_failover(&self) {
+        let mut state = self.state();
+        state.may_fail_over = true;
+        state.uptime = Some(Box::new(|| Box::pin(pending())));
     }
 
     pub(crate) fn answers(&self, kinds: &[Kind]) {
@@ -212,6 +220,10 @@ impl Node for Scripted {
             Some(uptime) => uptime(),
             None => self.direct.uptime(name),
         }
+    }
+
+    fn may_fail_over(&self) -> bool {
+        self.state().may_fail_over
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
+use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 
 use crate::node::redis::client::Reply;
@@ -31,6 +32,7 @@ use crate::node::redis::servers::rounds::Rounds;
 use crate::node::redis::servers::sentinel;
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Uptime};
+use crate::residents::{self, Resident};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
@@ -125,6 +127,8 @@ enum State {
         /// The error of the previous attempt, if it failed.
         failed: Option<NodeFault>,
         since: Instant,
+        /// Where the task runs.
+        runtime: runtime::Id,
     },
     Up(Arc<Connection>),
     Down {
@@ -234,8 +238,10 @@ impl Link {
                         };
                         let (finished, done) = watch::channel(());
                         has_tried = true;
-                        let since = Instant::now();
-                        *state = State::Connecting { done: done.clone(), failed: failed.clone(), since };
+                        let (since, runtime) = (Instant::now(), Handle::current().id());
+                        residents::register(runtime, Arc::<Shared>::downgrade(&self.shared));
+                        *state =
+                            State::Connecting { done: done.clone(), failed: failed.clone(), since, runtime };
                         tokio::spawn(Arc::clone(&self.shared).connect(failures, finished));
                         (done, failed)
                     }
@@ -410,6 +416,21 @@ impl Shared {
         *replaced = Some(full_at);
         let wait = full_at.saturating_duration_since(now).checked_sub(REPLACED_EVERY * REPLACED_AT_ONCE)?;
         Some(now + wait)
+    }
+}
+
+impl Resident for Shared {
+    fn leave(&self, ending: runtime::Id) {
+        let mut state = self.state.lock();
+        match &*state {
+            State::Connecting { runtime, .. } if *runtime == ending => *state = State::Idle,
+            State::Up(live) if live.runtime.id() == ending => {
+                let live = Arc::clone(live);
+                drop(state);
+                self.replace(&live, None);
+            }
+            _ => {}
+        }
     }
 }
 

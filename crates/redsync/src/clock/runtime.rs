@@ -1,0 +1,93 @@
+//! A clock that follows tokio's, which tests can pause.
+
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::time;
+
+use super::{Clock, Sleep, SystemClock};
+use crate::protocol::Instant;
+
+/// The clock of a tokio runtime, for tests with paused time, such as `#[tokio::test(start_paused = true)]`.
+///
+/// A client whose nodes are all the URL `memory:` takes this clock by itself, if it is built while time is paused. Pass it to
+/// [`Builder::clock`](crate::Builder::clock) and [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock) if the test makes its
+/// own nodes, or pauses time later.
+///
+/// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count the time that the machine is
+/// suspended. Its sleeps need a runtime with timers.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
+/// use std::time::Duration;
+/// use redsync::Redsync;
+/// use redsync::clock::TokioClock;
+///
+/// let redsync = Redsync::builder().urls(["memory:"]).clock(TokioClock::new()).build()?;
+/// let guard = redsync.mutex("lock:report").lock().await?;
+/// tokio::time::sleep(Duration::from_secs(3600)).await;
+/// assert!(guard.is_valid());
+/// # Ok::<(), redsync::Error>(())
+/// # })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct TokioClock {
+    /// Threads outside of this runtime would read the real time.
+    runtime: Option<Handle>,
+    began: time::Instant,
+    /// The system's clocks at `began`.
+    system: Instant,
+    wall_micros: u64,
+}
+
+impl TokioClock {
+    /// The clock of the caller's runtime. Made outside of a runtime, it follows the runtime that reads it.
+    pub fn new() -> Self {
+        Self {
+            runtime: Handle::try_current().ok(),
+            began: time::Instant::now(),
+            system: SystemClock.now(),
+            wall_micros: SystemClock.wall_micros(),
+        }
+    }
+
+    /// True if the time of the caller's runtime stands still while the real time goes on.
+    pub(crate) fn is_paused() -> bool {
+        let (before, real) = (time::Instant::now(), std::time::Instant::now());
+        while real.elapsed().is_zero() {
+            std::hint::spin_loop();
+        }
+        time::Instant::now() == before
+    }
+
+    fn elapsed(&self) -> Duration {
+        let _inside = self.runtime.as_ref().map(Handle::enter);
+        self.began.elapsed()
+    }
+}
+
+impl Default for TokioClock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Clock for TokioClock {
+    fn now(&self) -> Instant {
+        self.system + self.elapsed()
+    }
+
+    fn wall_micros(&self) -> u64 {
+        self.wall_micros.saturating_add(u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX))
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Sleep {
+        let clock = self.clone();
+        Box::pin(async move {
+            while clock.now() < deadline {
+                time::sleep(deadline.saturating_since(clock.now())).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,77 @@
+//! What the unit tests of a program need: tokio's paused time, and a memory node that fails.
+
+use std::time::Duration;
+
+use crate::support::scripted::Scripted;
+use redsync::clock::TokioClock;
+use redsync::node::MemoryNode;
+use redsync::{Error, Redsync};
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn with_node() -> (MemoryNode, Redsync) {
+    let node = MemoryNode::with_clock(TokioClock::new());
+    (node.clone(), Redsync::builder().nodes(node).clock(TokioClock::new()).build().unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_in_memory_expires_by_paused_time_by_default() {
+    let mutex = Redsync::connect(["memory:"]).await.unwrap().mutex("name").expiry(HOUR).renew(false);
+    let (first, began) = (mutex.lock().await.unwrap(), Instant::now());
+    let waiting = tokio::spawn(async move { mutex.lock().await });
+
+    let _second = timeout(2 * HOUR, waiting).await.unwrap().unwrap().unwrap();
+
+    assert!(!first.is_valid() && began.elapsed() >= HOUR);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_memory_that_others_may_share_keeps_the_real_time() {
+    let redsync = Redsync::connect(["memory:paused"]).await.unwrap();
+    let guard = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+
+    sleep(2 * HOUR).await;
+
+    assert!(guard.is_valid());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_is_renewed_in_paused_time_and_lost_when_its_node_is_down() {
+    let (node, redsync) = with_node();
+    let guard = redsync.mutex("name").lock().await.unwrap();
+    sleep(HOUR).await;
+    assert!(guard.is_valid());
+
+    node.set_down(true);
+
+    timeout(10 * SECOND, guard.lost()).await.unwrap();
+    assert!(matches!(redsync.mutex("other").try_lock().await, Err(Error::NoQuorum { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_gets_the_lock_when_the_node_is_back() {
+    let (node, redsync) = with_node();
+    node.set_down(true);
+    let waiting = tokio::spawn(async move { redsync.mutex("name").lock().await });
+    sleep(SECOND).await;
+    assert!(!waiting.is_finished());
+
+    node.set_down(false);
+
+    let _guard = timeout(10 * SECOND, waiting).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn adopting_times_out_if_a_node_does_not_tell_its_uptime() {
+    let node = Scripted::with_clock(TokioClock::new());
+    let builder = Redsync::builder().nodes(node.clone()).restart_guard(true).max_expiry(10 * SECOND);
+    let redsync = builder.clock(TokioClock::new()).build().unwrap();
+    let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
+    node.hangs_in_a_failover();
+
+    let adopted = timeout(2 * SECOND, redsync.adopt(&lease)).await.unwrap();
+
+    assert!(matches!(adopted, Err(Error::NoQuorum { .. })), "{adopted:?}");
+}

@@ -1,0 +1,114 @@
+//! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a program would exit then.
+
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use crate::support::{connect, connect_to};
+use redsync_testkit::{RedisServer, servers};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn runtimes() -> [Runtime; 2] {
+    [
+        Builder::new_current_thread().enable_all().build().unwrap(),
+        Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap(),
+    ]
+}
+
+/// Does what `#[tokio::main]` does.
+fn as_main(runtime: Runtime, main: impl Future<Output = ()>) {
+    runtime.block_on(main);
+    drop(runtime);
+}
+
+#[test]
+fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
+    for runtime in runtimes() {
+        let servers = servers(3);
+
+        as_main(runtime, async {
+            let _guard = connect(&servers).await.mutex("name").fail_fast(false).lock().await.unwrap();
+        });
+
+        assert!(servers.iter().all(|server| server.get("name").is_none()));
+    }
+}
+
+#[test]
+fn a_set_and_a_permit_dropped_at_the_end_of_main_are_released() {
+    for runtime in runtimes() {
+        let server = RedisServer::start();
+        let names: Vec<_> = (0..100).map(|number| format!("name {number}")).collect();
+        let mut keys = names.clone();
+
+        as_main(runtime, async {
+            let redsync = connect_to(&server).await;
+            let _set = redsync.lock_all(names).lock().await.unwrap();
+            let permits = redsync.semaphore("pool", 2).acquire().await.unwrap().into_guards();
+            keys.extend(permits.iter().map(|guard| guard.name().to_string()));
+        });
+
+        assert_eq!(keys.iter().find(|key| server.get(key).is_some()), None);
+    }
+}
+
+#[test]
+fn a_run_that_ends_with_its_runtime_is_released() {
+    for runtime in runtimes() {
+        let server = RedisServer::start();
+
+        as_main(runtime, async {
+            let redsync = connect_to(&server).await;
+            for number in 0..10 {
+                let (mutex, (began, has_begun)) = (redsync.mutex(number.to_string()), oneshot::channel());
+                let work = async move {
+                    began.send(()).unwrap();
+                    pending::<()>().await;
+                };
+                tokio::spawn(async move { mutex.run(work).await });
+                has_begun.await.unwrap();
+            }
+        });
+
+        assert_eq!((0..10).find(|number| server.get(&number.to_string()).is_some()), None);
+    }
+}
+
+#[test]
+fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
+    for runtime in runtimes() {
+        let server = RedisServer::start();
+
+        as_main(runtime, async {
+            let mutex = connect_to(&server).await.mutex("name").hold_at_least(MINUTE);
+            let _guard = mutex.lock().await.unwrap();
+        });
+
+        assert!(server.pttl("name") > 30_000);
+    }
+}
+
+#[test]
+fn a_server_that_hangs_delays_the_end_once_and_briefly() {
+    for runtime in runtimes() {
+        let server = RedisServer::start();
+        runtime.block_on(async {
+            let redsync = connect_to(&server).await;
+            for number in 0..20 {
+                let guard = redsync.mutex(number.to_string()).expiry(MINUTE).lock().await.unwrap();
+                tokio::spawn(async move {
+                    let _guard = guard;
+                    pending::<()>().await;
+                });
+            }
+        });
+        server.pause();
+        let began = Instant::now();
+
+        drop(runtime);
+
+        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    }
+}
