@@ -10,7 +10,7 @@
 //!
 //! # fn main() -> Result<(), redsync::Error> {
 //! let redsync = Redsync::connect(["memory:"])?;
-//! redsync.mutex("orders:42").run(|_lost| { /* … the critical section … */ })?;
+//! redsync.mutex("lock:orders:42").run(|_lost| { /* … the critical section … */ })?;
 //! # Ok(()) }
 //! ```
 
@@ -397,7 +397,7 @@ impl<F> Guard<F> {
     /// # let rows = 1..=3;
     /// # let write = |_| ();
     /// let redsync = Redsync::connect(["memory:"])?;
-    /// let guard = redsync.mutex("report").lock()?;
+    /// let guard = redsync.mutex("lock:report").lock()?;
     /// let written = guard.run(|lost| {
     ///     let mut written = 0;
     ///     for row in rows {
@@ -505,9 +505,9 @@ impl RuntimeThread {
             return Err(Error::Runtime { reason: reason.into() });
         }
         let (reply, answer) = mpsc::sync_channel(1);
-        self.handle.spawn(async move {
+        self.handle.spawn(Caller::this_thread().blocked_on(async move {
             let _ = reply.send(future.await);
-        });
+        }));
         let ended = || Error::Runtime { reason: "redsync's thread ended".into() };
         answer.recv().unwrap_or_else(|_| Err(ended()))
     }

@@ -7,8 +7,8 @@
 //! use redsync::inspect::LockState;
 //!
 //! let redsync = Redsync::connect(["memory:"]).await?;
-//! # let guard = redsync.mutex("orders:42").lock().await?;
-//! let looked = redsync.inspect("orders:42").await?;
+//! # let guard = redsync.mutex("lock:orders:42").lock().await?;
+//! let looked = redsync.inspect("lock:orders:42").await?;
 //! match looked.state() {
 //!     LockState::Held(holder) => println!("held by {holder}; {} wait", looked.waiting()),
 //!     LockState::Free => println!("free"),

@@ -9,7 +9,8 @@
 //! let redsync = Redsync::connect(["memory:"]).await?;
 //!
 //! // Waits until the lock is free, stops the work if the lock is lost, and releases it.
-//! let receipt = redsync.mutex("orders:42").run(async { /* the critical section */ }).await?;
+//! // The name is the Redis key, so choose one that your data does not use.
+//! let receipt = redsync.mutex("lock:orders:42").run(async { /* the critical section */ }).await?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -20,9 +21,11 @@
 //! | to | use |
 //! | --- | --- |
 //! | lock, work and release | [`Mutex::run`] |
+//! | do the same with work that blocks | [`Mutex::run_blocking`] |
 //! | lock, and wait if it is taken | [`Mutex::lock`] |
-//! | limit the wait | `redsync.mutex("x").wait(Duration::from_secs(30))`; see [`Wait`] |
-//! | lock only if it is free | [`Mutex::try_lock`] |
+//! | limit the wait | `redsync.mutex("lock:x").wait(Duration::from_secs(30))`; see [`Wait`] |
+//! | skip the work if the lock is taken | [`Mutex::try_run`] |
+//! | fail at once if the lock is taken | [`Mutex::lock_now`] |
 //! | let readers hold a lock together, and writers alone | [`Redsync::rw_mutex`] |
 //! | hold several locks at once | [`Redsync::lock_all`] |
 //! | let up to K callers work at once | [`Redsync::semaphore`] |

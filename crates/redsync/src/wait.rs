@@ -12,7 +12,7 @@ use crate::protocol::{Instant, InvalidOption, RetryDelay};
 /// use redsync::{Redsync, Wait};
 ///
 /// let redsync = Redsync::connect(["memory:"]).await?;
-/// let mutex = redsync.mutex("orders:42");
+/// let mutex = redsync.mutex("lock:orders:42");
 /// let in_queue = mutex.clone().wait(Duration::from_secs(30)).lock().await?;
 /// # in_queue.unlock().await?;
 /// let like_go = mutex.wait(Wait::tries(32)).lock().await?;

@@ -162,6 +162,38 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
 }
 
 #[test]
+fn a_job_that_fails_is_reported_and_one_that_succeeds_is_not() {
+    let redsync = over(["memory:".to_owned()]);
+
+    let log = log_of(|| async {
+        let job = redsync.once("report", Duration::from_secs(60));
+        job.run(async { Err::<(), _>("disk full") }).await.unwrap();
+        job.run(async { Ok::<_, ()>(()) }).await.unwrap();
+    });
+
+    let failed = log.only("job failed");
+    assert_eq!((failed.level, &*failed.fields["lock"]), (Level::WARN, "report"));
+    assert_eq!(log.named("unlock").len(), 2, "both calls wait for their release");
+}
+
+#[test]
+fn a_thread_that_waits_for_its_own_lock_is_reported() {
+    let log = log_of(|| async {});
+    let mutex = redsync::blocking::Redsync::connect(["memory:"]).unwrap().mutex("orders");
+    let _held = mutex.lock().unwrap();
+    let own = log.clone();
+
+    // Redsync's thread polls this future, and logs the event.
+    let waited = mutex.expiry(Duration::from_secs(1)).lock_unless(async move {
+        CURRENT.set(Some(own));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    });
+
+    assert!(waited.is_err());
+    assert_eq!(log.only("lock is held by its own waiter").fields["lock"], "orders");
+}
+
+#[test]
 fn a_task_that_waits_for_its_own_lock_is_reported() {
     let redsync = over(["memory:".to_owned()]);
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redsync::{ErrorKind, Redsync, blocking};
 use redsync_testkit::RedisServer;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::support::{DEADLINE, connect_to};
 
@@ -147,8 +147,7 @@ async fn a_panic_of_blocking_work_reaches_the_caller_and_releases_the_lock() {
 async fn a_failed_job_has_released_its_lock_and_is_still_due() {
     let redsync = in_memory().await;
     let job = redsync.once("job", HOUR);
-    // A release in the background would not be done: the test has not yielded.
-    let is_free = async || redsync.mutex("job").try_run(sleep(Duration::ZERO)).await.unwrap().is_some();
+    let is_free = async || redsync.mutex("job").try_run(async {}).await.unwrap().is_some();
 
     assert_eq!(job.run(async { Err::<(), _>("full") }).await.unwrap(), Some(Err("full")));
     assert!(is_free().await);

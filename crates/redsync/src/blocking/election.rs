@@ -17,7 +17,7 @@ use crate::protocol::Fence;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = Redsync::connect(["memory:"])?;
-/// redsync.election("scheduler").owner("10.0.0.7:8080").lead(|leadership, lost| {
+/// redsync.election("lock:scheduler").owner("10.0.0.7:8080").lead(|leadership, lost| {
 ///     while lost.is_valid() {
 ///         println!("one short step of the work, in term {}", leadership.term());
 /// #       break;

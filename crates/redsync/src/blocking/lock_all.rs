@@ -23,7 +23,7 @@ impl Redsync {
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::blocking::Redsync::connect(["memory:"])?;
-    /// redsync.lock_all(["account:7", "account:3"]).run(|lost| {
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(|lost| {
     ///     // … prepare the transfer …
     ///     lost.check() // before the step that must not happen twice
     /// })??;

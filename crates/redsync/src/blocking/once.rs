@@ -19,7 +19,7 @@ use crate::several::once::{
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = Redsync::connect(["memory:"])?;
-/// if let Some(turn) = redsync.once("report", Duration::from_secs(15 * 60)).begin()? {
+/// if let Some(turn) = redsync.once("lock:report", Duration::from_secs(15 * 60)).begin()? {
 ///     turn.run(|_lost| { /* … make the report … */ })?;
 ///     turn.finish()?;
 /// }

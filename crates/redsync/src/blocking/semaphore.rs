@@ -18,7 +18,7 @@ use crate::several::semaphore::{Permit as AsyncPermit, Semaphore as AsyncSemapho
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = Redsync::connect(["memory:"])?;
-/// redsync.semaphore("render", 3).run(|_lost| { /* … */ })?; // waits while three others work
+/// redsync.semaphore("lock:render", 3).run(|_lost| { /* … */ })?; // waits while three others work
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]

@@ -18,10 +18,26 @@ impl Caller {
         task::try_id().map_or_else(Self::this_thread, |task| Self(number_of(&task) << 1))
     }
 
+    /// The thread that waits for this task in a blocking call, or else the [current](Self::current) caller.
+    pub(crate) fn waiting() -> Self {
+        BLOCKED.try_with(|thread| *thread).unwrap_or_else(|_| Self::current())
+    }
+
+    /// Runs `future` for this caller, which is blocked meanwhile.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn blocked_on<W: Future>(self, future: W) -> impl Future<Output = W::Output> {
+        BLOCKED.scope(self, future)
+    }
+
     /// This thread, which waits for a future or for a blocking call.
     pub(crate) fn this_thread() -> Self {
         Self(number_of(&thread::current().id()) << 1 | 1)
     }
+}
+
+tokio::task_local! {
+    /// The thread for which a task of the blocking interface works.
+    static BLOCKED: Caller;
 }
 
 /// The number in the id of a task or thread. Only its hash shows it.

@@ -25,7 +25,7 @@ use crate::redsync::Redsync;
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// let election = redsync.election("scheduler").owner("10.0.0.7:8080");
+/// let election = redsync.election("lock:scheduler").owner("10.0.0.7:8080");
 /// let planned = election.lead(|leadership| async move {
 ///     println!("leads in term {}", leadership.term());
 ///     "planned" // … work, usually for ever …

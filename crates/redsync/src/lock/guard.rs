@@ -127,7 +127,7 @@ impl<F> Guard<F> {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("report").lock().await?;
+    /// let guard = redsync.mutex("lock:report").lock().await?;
     /// tokio::select! {
     ///     lost = guard.lost() => eprintln!("stopping: {lost}"),
     ///     () = async { /* … work … */ } => guard.unlock().await?,
@@ -152,7 +152,7 @@ impl<F> Guard<F> {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// # use redsync::Lost;
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("report").lock().await?;
+    /// let guard = redsync.mutex("lock:report").lock().await?;
     /// let rows = 0..3;
     /// guard.run(async {
     ///     let mut at_risk = std::pin::pin!(guard.at_risk());
@@ -186,10 +186,10 @@ impl<F> Guard<F> {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("index").lock().await?;
+    /// let guard = redsync.mutex("lock:index").lock().await?;
     ///
-    /// let mutex = redsync.mutex("index").owner("ops-1");
-    /// let holder = redsync.inspect("index").await?.holder().expect("the lock is held");
+    /// let mutex = redsync.mutex("lock:index").owner("ops-1");
+    /// let holder = redsync.inspect("lock:index").await?.holder().expect("the lock is held");
     /// mutex.request_release(&holder, "deploy").await?;
     ///
     /// assert_eq!(guard.release_requested().await.to_string(), "ops-1 asks to release the lock: deploy");
@@ -210,7 +210,7 @@ impl<F> Guard<F> {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("report").lock().await?;
+    /// let guard = redsync.mutex("lock:report").lock().await?;
     /// let report = guard.run(async { "report" }).await?;
     /// # assert_eq!(report, "report");
     /// # Ok::<(), Box<dyn std::error::Error>>(())

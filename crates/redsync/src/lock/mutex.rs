@@ -36,7 +36,7 @@ use crate::wait::{Wait, Way};
 pub struct Mutex<F = ()> {
     pub(crate) redsync: Redsync,
     /// Checked once, when the mutex is made. A wrong name is kept with its error, which the first use returns: so that
-    /// `redsync.mutex("orders:42").lock().await?` needs one `?`.
+    /// `redsync.mutex("lock:orders:42").lock().await?` needs one `?`.
     name: Result<LockName, (String, InvalidOption)>,
     pub(crate) options: LockOptions,
     /// True for a reader.
@@ -95,7 +95,7 @@ impl Mutex {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let receipt = redsync.mutex("orders:42").run(async { "charged" }).await?;
+    /// let receipt = redsync.mutex("lock:orders:42").run(async { "charged" }).await?;
     /// # assert_eq!(receipt, "charged");
     /// # Ok::<(), redsync::Error>(())
     /// # })?;
@@ -192,10 +192,10 @@ impl Mutex {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let first = redsync.mutex("orders:42").fenced().lock().await?;
+    /// let first = redsync.mutex("lock:orders:42").fenced().lock().await?;
     /// let fence = first.fence();
     /// first.unlock().await?;
-    /// let second = redsync.mutex("orders:42").fenced().lock().await?;
+    /// let second = redsync.mutex("lock:orders:42").fenced().lock().await?;
     /// assert!(fence < second.fence());
     /// # second.unlock().await?;
     /// # Ok::<(), redsync::Error>(())
@@ -296,7 +296,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("orders:42").lock().await?;
+    /// let guard = redsync.mutex("lock:orders:42").lock().await?;
     /// // … the critical section …
     /// guard.unlock().await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -404,9 +404,9 @@ impl<F: MaybeFence> Mutex<F> {
     /// use redsync::{ErrorKind, Redsync};
     ///
     /// let redsync = Redsync::connect(["memory:"]).await?;
-    /// let held = redsync.mutex("report").lock().await?;
+    /// let held = redsync.mutex("lock:report").lock().await?;
     /// let cancel = tokio::time::sleep(std::time::Duration::from_millis(20));
-    /// let error = redsync.mutex("report").lock_unless(cancel).await.unwrap_err();
+    /// let error = redsync.mutex("lock:report").lock_unless(cancel).await.unwrap_err();
     /// assert_eq!(error.kind(), ErrorKind::Cancelled);
     /// # held.unlock().await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())

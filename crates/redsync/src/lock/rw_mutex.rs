@@ -10,9 +10,9 @@ use crate::redsync::Redsync;
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// let prices = redsync.rw_mutex("prices");
+/// let prices = redsync.rw_mutex("lock:prices");
 /// let (one, other) = (prices.read().lock().await?, prices.read().lock().await?);
-/// assert!(prices.write().try_lock().await?.is_none());
+/// assert!(prices.write().try_run(async { /* … does not run … */ }).await?.is_none());
 /// # one.unlock().await?;
 /// # other.unlock().await?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

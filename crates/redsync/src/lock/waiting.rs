@@ -143,7 +143,7 @@ impl QueuedCall<'_> {
             if now.saturating_since(joined) >= Duration::from_secs(1)
                 && std::mem::take(&mut may_wait_for_itself)
             {
-                let (caller, name) = (Caller::current(), &self.settings.name);
+                let (caller, name) = (Caller::waiting(), &self.settings.name);
                 if core.keeper.any(|leases| leases.is_of(caller, name)) {
                     events::waits_for_itself(name);
                 }

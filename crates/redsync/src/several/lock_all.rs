@@ -44,9 +44,7 @@ impl Redsync {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guards = redsync.lock_all(["account:7", "account:3"]).lock().await?;
-    /// guards.run(async { /* … the transfer … */ }).await?;
-    /// guards.unlock().await?;
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { /* … the transfer … */ }).await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -68,7 +66,7 @@ impl LockAll {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// # let update = |_account: &str, _fence: redsync::Fence| ();
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guards = redsync.lock_all(["account:7", "account:3"]).fenced().lock().await?;
+    /// let guards = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced().lock().await?;
     /// for guard in &guards {
     ///     update(guard.name().as_str(), guard.fence());
     /// }
@@ -118,6 +116,8 @@ impl<F: MaybeFence> LockAll<F> {
     }
 
     /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and then holds none.
+    ///
+    /// **`?` alone does not stop the caller** at a taken lock. Prefer [`try_run`](LockAll::try_run) or [`lock_now`](LockAll::lock_now).
     ///
     /// # Errors
     ///

@@ -28,7 +28,7 @@ use crate::redsync::Redsync;
 /// use std::time::Duration;
 ///
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// let report = redsync.once("report", Duration::from_secs(15 * 60));
+/// let report = redsync.once("lock:report", Duration::from_secs(15 * 60));
 /// if let Some(turn) = report.begin().await? {
 ///     turn.run(async { /* … make the report … */ }).await?;
 ///     turn.finish().await?; // from here on, the job is done in this period

@@ -30,9 +30,7 @@ use crate::several::guards::Guards;
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// let permit = redsync.semaphore("render", 3).acquire().await?; // waits while three others work
-/// permit.run(async { /* … */ }).await?;
-/// permit.release().await?;
+/// redsync.semaphore("lock:render", 3).run(async { /* … */ }).await?; // waits while three others work
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -132,6 +130,8 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     /// Acquires a permit if a slot is free, without waiting. Returns `None` if all are taken.
+    ///
+    /// **`?` alone does not stop the caller** then. Prefer [`try_run`](Semaphore::try_run) or [`acquire_now`](Semaphore::acquire_now).
     ///
     /// # Errors
     ///

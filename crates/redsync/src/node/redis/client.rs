@@ -16,6 +16,9 @@ use crate::node::{Answer, NodeFault};
 /// [`Display`](fmt::Display) names the server in messages, without a password.
 ///
 /// `examples/own_client.rs` shows a client over a plain socket.
+#[diagnostic::on_unimplemented(
+    note = "for a pool or client of deadpool, bb8, fred or redis, pass its URL: `Redsync::connect([\"redis://127.0.0.1\"]).await?`"
+)]
 pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends `command` once and returns its reply.
     ///
