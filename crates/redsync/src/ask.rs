@@ -284,11 +284,11 @@ impl Count {
         let (operation, total, nodes) = (self.operation, self.tally.quorum().nodes(), take(&mut self.errors));
         let name = name.clone();
         Err(match (operation, is_decisive) {
-            (Operation::Lock, false) => Error::Taken { name, operation, nodes },
+            (Operation::Lock, false) => Error::taken(name, operation, nodes),
             (Operation::Lock, true) | (_, false) => {
                 Error::NoQuorum { name: Some(name), operation, total, nodes }
             }
-            (_, true) if is_taken => Error::Taken { name, operation, nodes },
+            (_, true) if is_taken => Error::taken(name, operation, nodes),
             (_, true) => Error::AlreadyExpired { name, operation, nodes },
         })
     }

@@ -23,8 +23,10 @@ pub enum Error {
         name: LockName,
         /// What was attempted.
         operation: Operation,
-        /// The nodes that did not agree. Empty for a [semaphore](crate::Semaphore).
+        /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any node had refused.
         nodes: Vec<NodeError>,
+        /// True if the name is of a [semaphore](crate::Semaphore) with too few free slots.
+        is_semaphore: bool,
     },
     /// Too many nodes failed. Go's redsync: `ErrFailed`, `ErrExtendFailed`.
     #[non_exhaustive]
@@ -179,6 +181,11 @@ pub enum NodeError {
 }
 
 impl Error {
+    /// [`Error::Taken`] for a lock.
+    pub(crate) const fn taken(name: LockName, operation: Operation, nodes: Vec<NodeError>) -> Self {
+        Self::Taken { name, operation, nodes, is_semaphore: false }
+    }
+
     /// The error's kind.
     pub const fn kind(&self) -> ErrorKind {
         match self {
@@ -286,9 +293,12 @@ impl NodeError {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Taken { name, operation, nodes } => match (operation, only_holder(nodes)) {
+            Self::Taken { name, is_semaphore: true, .. } => {
+                write!(f, "semaphore {name:?} has not enough free slots")
+            }
+            Self::Taken { name, operation, nodes, .. } => match (operation, only_holder(nodes)) {
                 (Operation::Lock, _) if nodes.is_empty() => {
-                    write!(f, "semaphore {name:?} has not enough free slots")
+                    write!(f, "the wait for lock {name:?} ended before the nodes had granted it")
                 }
                 (Operation::Lock, Some(holder)) => write!(f, "lock {name:?} is held by {holder}"),
                 (Operation::Lock, None) => write!(f, "lock {name:?} is taken{}", Nodes(nodes)),

@@ -71,6 +71,7 @@ mod services;
 mod several_locks;
 mod simulated_time;
 mod simulation;
+mod simultaneous_tries;
 mod slow_minorities;
 mod slow_networks;
 mod sqlite;

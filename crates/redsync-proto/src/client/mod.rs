@@ -4,6 +4,7 @@ pub mod course;
 pub mod leases;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
+pub(crate) mod race;
 pub(crate) mod retry;
 pub mod timetable;
 pub(crate) mod validity;

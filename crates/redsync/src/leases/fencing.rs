@@ -42,7 +42,7 @@ impl LeaseSet {
         // The caller asked for the lock, and not to extend it.
         raised.map_err(|error| match error {
             Error::NoQuorum { nodes, .. } | Error::AlreadyExpired { nodes, .. } => self.no_quorum(nodes),
-            Error::Taken { name, nodes, .. } => Error::Taken { name, operation: Operation::Lock, nodes },
+            Error::Taken { name, nodes, .. } => Error::taken(name, Operation::Lock, nodes),
             _ => self.exhausted(),
         })
     }

@@ -130,7 +130,7 @@ impl LeaseSet {
         if self.standing() == Standing::Lost {
             let (name, operation, nodes) = (self.name(), Operation::Extend, vec![denial.clone()]);
             self.note(&Err(match denial {
-                NodeError::Taken { .. } => Error::Taken { name, operation, nodes },
+                NodeError::Taken { .. } => Error::taken(name, operation, nodes),
                 _ => Error::AlreadyExpired { name, operation, nodes },
             }));
         }

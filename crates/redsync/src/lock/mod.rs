@@ -11,5 +11,6 @@ pub(crate) mod lost;
 pub(crate) mod mutex;
 pub(crate) mod polling;
 pub(crate) mod rw_mutex;
+pub(crate) mod settling;
 pub(crate) mod thread;
 pub(crate) mod waiting;

@@ -15,7 +15,8 @@ use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
 use crate::lock::lost::LostSignal;
-use crate::lock::polling::{poll, try_once};
+use crate::lock::polling::poll;
+use crate::lock::settling::try_once;
 use crate::lock::waiting::wait_in_queue;
 use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Fence, Instant, InvalidOption, LockName, Ticket};
@@ -567,7 +568,7 @@ pub(crate) fn at_the_limit(core: &Core, settings: &Arc<Settings>, error: Error) 
     let nodes: Vec<NodeError> = nodes.into_iter().filter(|error| !is_cut_short(error)).collect();
     let failed = nodes.iter().filter(|error| !error.is_answer()).count();
     match failed <= core.quorum.tolerated() {
-        true => Error::Taken { name, operation, nodes },
+        true => Error::taken(name, operation, nodes),
         false => Error::NoQuorum { name: Some(name), operation, total, nodes },
     }
 }

@@ -5,23 +5,11 @@ use std::sync::Arc;
 use crate::error::{Error, ErrorKind};
 use crate::events;
 use crate::leases::Core;
-use crate::lock::attempt::attempt;
 use crate::lock::guard::Guard;
+use crate::lock::settling::try_once;
 use crate::protocol::{Instant, RetryDelay};
 use crate::settings::Settings;
 use crate::wait::Patience;
-
-/// Makes one try with a new token, until `end`.
-///
-/// Cancel safe, as [`attempt`].
-pub(crate) async fn try_once(
-    core: &Arc<Core>,
-    settings: &Arc<Settings>,
-    end: Option<Instant>,
-) -> Result<Guard, Error> {
-    let ticket = || core.tickets.draw(&core.clock, core.clock.now());
-    attempt(core, settings, ticket, end).await
-}
 
 /// Tries to acquire the lock until it succeeds, until `end`, or until the tries that `settings` allow are over. Pauses for
 /// `delay` between two tries. Counts each try in `tries`.
@@ -49,7 +37,8 @@ pub(crate) async fn poll(
         };
         let now = core.clock.now();
         let is_over = end.is_some_and(|end| now >= end);
-        if error.remedy().is_some() {
+        let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Runtime | ErrorKind::ShutDown);
+        if is_final || error.remedy().is_some() {
             // No further try can end differently.
             return Err(error);
         }
@@ -73,8 +62,6 @@ pub(crate) async fn poll(
             if !(is_over && verdict.is_some()) {
                 verdict = Some(error);
             }
-        } else if error.kind() == ErrorKind::ShutDown {
-            return Err(error);
         } else {
             unreachable_since = None;
             verdict = Some(error);

@@ -1,6 +1,8 @@
 //! Several locks at once, and the ways to acquire them.
 
+use std::cell::Cell;
 use std::marker::PhantomData;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +12,9 @@ use crate::error::Error;
 use crate::lock::caller::Caller;
 use crate::lock::fenced::MaybeFence;
 use crate::lock::mutex::{Acquiring, Mutex, wait_and_lock};
+use crate::lock::settling::Settling;
 use crate::options::{LockOptions, option_methods};
-use crate::protocol::{Fence, InvalidOption};
+use crate::protocol::{Fence, InvalidOption, Outlook};
 use crate::redsync::Redsync;
 use crate::settings::Settings;
 use crate::several::call::Call;
@@ -166,21 +169,34 @@ impl InOrder {
         Ok(Self { wanted: wanted.collect(), call })
     }
 
+    /// Asks for all locks, and again while only callers of the same moment have the missing ones.
     async fn try_once(&mut self) -> Result<Guards, Error> {
-        match self.ask_for(self.wanted.len()).await {
-            (granted, None) => Ok(granted),
-            (granted, Some((_, error))) => {
-                granted.give_back(Duration::MAX).await;
-                Err(error)
+        let core = Arc::clone(&self.call.core);
+        let mut settling = Settling::begin(&core, &self.wanted[0].settings, None);
+        loop {
+            let (granted, refused) = self.ask_for(self.wanted.len()).await;
+            let outlooks: Vec<_> = refused.iter().map(|(_, error)| settling.outlook(error)).collect();
+            let Some((_, error)) = refused.into_iter().next() else { return Ok(granted) };
+            // A later caller with a majority for one name may have missed another one, and given way to this caller.
+            let is_in_the_way = granted.iter().len() > 0
+                || outlooks.contains(&Outlook::Split)
+                || settling.race().is_repeated();
+            granted.give_back(Duration::MAX).await;
+            if outlooks.contains(&Outlook::Closed) || !is_in_the_way || !settling.pause().await {
+                return Err(error);
             }
         }
     }
 
     async fn lock(&mut self) -> Result<Guards, Error> {
+        if self.patience() == Patience::Tries(1) {
+            return self.try_once().await;
+        }
         // While callers of this process wait for a lock, asking for it and for those after it is in vain.
         let is_contended = |wanted: &Wanted| self.call.is_contended(&wanted.settings);
         let promising = self.wanted.iter().position(is_contended).unwrap_or(self.wanted.len());
         let (mut held, refused) = self.ask_for(promising).await;
+        let refused = refused.into_iter().next();
         if let Some((at, _)) = refused {
             drop(held.split_off(at));
         }
@@ -200,20 +216,19 @@ impl InOrder {
         }
     }
 
-    /// Asks for the first `number` locks at once. Returns those that it gets. If it does not get all, also returns the number of the
-    /// first missing one, and why.
-    async fn ask_for(&mut self, number: usize) -> (Guards, Option<(usize, Error)>) {
+    /// Asks for the first `number` locks at once. Returns those that it gets, and the number of each missing one with the reason.
+    async fn ask_for(&mut self, number: usize) -> (Guards, Vec<(usize, Error)>) {
         let call = &self.call;
         let asked = self.wanted[..number].iter_mut().map(|Wanted { settings, acquiring }| {
             acquiring.tries = 1;
             let span = tracing::debug_span!("lock", lock = %settings.name);
             call.ask(settings).instrument(span)
         });
-        let (mut granted, mut refused) = (Guards::of(Vec::new()), None);
+        let (mut granted, mut refused) = (Guards::of(Vec::new()), Vec::new());
         for (at, answer) in together(asked).await.into_iter().enumerate() {
             match answer {
                 Ok(guard) => granted.push(guard),
-                Err(error) => refused = refused.or(Some((at, error))),
+                Err(error) => refused.push((at, error)),
             }
         }
         (granted, refused)
@@ -221,17 +236,33 @@ impl InOrder {
 
     /// Waits for each lock that is not in `held`, in the order of the names.
     async fn wait_for_the_others(&mut self, held: &mut Guards) -> Result<(), Error> {
+        let mut is_in_doubt = true;
         loop {
             // A lost lock is taken again before those after it. Otherwise callers could wait for each other in a circle.
-            let kept = held.iter().position(|guard| !guard.is_valid()).unwrap_or(held.iter().len());
-            drop(held.split_off(kept));
+            if (take(&mut is_in_doubt) || held.iter().len() == self.wanted.len())
+                && let Some(lost) = held.iter().position(|guard| !guard.is_valid())
+            {
+                drop(held.split_off(lost));
+            }
+            let kept = held.iter().len();
             let Some(Wanted { settings, acquiring }) = self.wanted.get_mut(kept) else { break };
             let span = tracing::debug_span!("lock", lock = %settings.name);
             let waiting = wait_and_lock(&self.call.waiters, settings, Some(self.call.ticket), acquiring)
                 .instrument(span);
+            let lost = async {
+                // Watching takes time for each held lock. So it begins only if the wait lasts, and free names cost none of it.
+                if kept > WATCHED_AT_ONCE {
+                    let (clock, kept) = (&self.call.core.clock, u32::try_from(kept).unwrap_or(u32::MAX));
+                    clock.sleep_until(clock.now() + WATCH_DELAY * kept).await;
+                }
+                held.lost().await
+            };
             let locked = tokio::select! {
                 biased;
-                _ = held.lost() => continue,
+                _ = lost => {
+                    is_in_doubt = true;
+                    continue;
+                }
                 locked = waiting => locked?,
                 never = held.extend_by_hand() => match never {},
             };
@@ -251,7 +282,7 @@ impl InOrder {
             }
         }
         match refused {
-            Some(error) if error.remedy().is_some() || self.patience() == Patience::Tries(0) => Err(error),
+            Some(error) if error.remedy().is_some() => Err(error),
             _ => self.refuse_deadlock(held),
         }
     }
@@ -261,10 +292,20 @@ impl InOrder {
         if self.patience() != Patience::Unbounded {
             return Ok(());
         }
-        let missing = || self.wanted[held..].iter().map(|wanted| &wanted.settings.name);
-        let is_own = |name: &_| self.call.core.keeper.any(|leases| leases.is_of(self.call.caller, name));
-        match missing().find(|name| is_own(name)) {
-            Some(name) => Err(Error::WouldDeadlock { name: name.clone() }),
+        let (missing, own) = (&self.wanted[held..], Cell::new(usize::MAX));
+        // One pass over all guards, to find the first of the missing names.
+        self.call.core.keeper.any(|leases| {
+            let name = &leases.config.claim.name;
+            if let Ok(at) =
+                missing.binary_search_by(|wanted| wanted.settings.name.as_str().cmp(name.as_str()))
+                && leases.is_of(self.call.caller, name)
+            {
+                own.set(own.get().min(at));
+            }
+            false
+        });
+        match missing.get(own.get()) {
+            Some(wanted) => Err(Error::WouldDeadlock { name: wanted.settings.name.clone() }),
             None => Ok(()),
         }
     }
@@ -290,3 +331,9 @@ impl InOrder {
         self.wanted[0].settings.patience
     }
 }
+
+/// A caller with up to so many locks watches for their loss as soon as it waits for the next one.
+const WATCHED_AT_ONCE: usize = 16;
+
+/// With more, it begins so much later for each lock.
+const WATCH_DELAY: Duration = Duration::from_micros(250);

@@ -144,8 +144,7 @@ impl<F: MaybeFence> Semaphore<F> {
         self.try_acquire_many(1).await
     }
 
-    /// Acquires `permits` permits if so many slots are free, without waiting. Returns `None` if not. It may do so, too, while other callers
-    /// try the same.
+    /// Acquires `permits` permits if so many slots are free, without waiting. Returns `None` if not.
     ///
     /// # Errors
     ///

@@ -123,7 +123,7 @@ impl Waiter {
         }
         drop(views);
         // A majority has granted leases that do not count yet.
-        let taken = Error::Taken { name: claim.name.clone(), operation: Operation::Lock, nodes };
+        let taken = Error::taken(claim.name.clone(), Operation::Lock, nodes);
         count.result(&claim.name).err().unwrap_or(taken)
     }
 

@@ -18,10 +18,11 @@ use crate::lock::caller::Caller;
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::mutex::{Acquiring, Mutex, at_the_limit};
+use crate::lock::settling::{Settling, try_once};
 use crate::lock::waiting::wait_in_queue;
 use crate::look::inspection::LockState;
 use crate::options::LockOptions;
-use crate::protocol::{Instant, InvalidOption, LockName, Slots};
+use crate::protocol::{Holder, Instant, InvalidOption, LockName, Slots};
 use crate::settings::Settings;
 use crate::several::call::Call;
 use crate::several::guards::{Guards, together};
@@ -37,6 +38,8 @@ pub(super) struct Collecting {
     /// Those of each slot, but for its name.
     slot: Settings,
     acquiring: Acquiring,
+    /// True if the caller does not wait. No queue settles a split vote then.
+    is_try: bool,
 }
 
 impl Collecting {
@@ -79,7 +82,16 @@ impl Collecting {
         // Refuses a name that leaves no room for those of the slots.
         slot.name.slot(Slots::MOST)?;
         let acquiring = Acquiring::begin(&call.core, &slot.name, call.began);
-        Ok(Self { call, slots, permits: permits as usize, mark, door: Arc::new(door), slot, acquiring })
+        Ok(Self {
+            call,
+            slots,
+            permits: permits as usize,
+            mark,
+            door: Arc::new(door),
+            slot,
+            acquiring,
+            is_try: false,
+        })
     }
 
     /// Waits for the permits.
@@ -99,7 +111,8 @@ impl Collecting {
     }
 
     /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is free.
-    pub(super) async fn try_acquire(self) -> Result<Guards, Error> {
+    pub(super) async fn try_acquire(mut self) -> Result<Guards, Error> {
+        self.is_try = true;
         let tried = self.marked(self.take_free(), Some(self.call.began)).await;
         self.end(tried)
     }
@@ -165,7 +178,7 @@ impl Collecting {
     fn about_the_semaphore(&self, error: Error) -> Error {
         let name = self.slot.name.clone();
         match error {
-            Error::Taken { operation, .. } => Error::Taken { name, operation, nodes: Vec::new() },
+            Error::Taken { .. } => self.taken(),
             Error::NoQuorum { operation, total, nodes, .. } => {
                 Error::NoQuorum { name: Some(name), operation, total, nodes }
             }
@@ -204,7 +217,7 @@ impl Collecting {
     async fn collect_behind(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         if self.slots.number() > FEW {
             // One of many slots is often free, and found sooner than by a place in each queue.
-            self.look_for_free(&mut held).await;
+            self.look_for_free(&mut held, &mut Vec::new()).await;
         }
         // The nodes have just granted the door. If they get no time to answer for the slots, they have not failed.
         let is_cut_short = self.call.time_left() < self.slot.timeout();
@@ -238,18 +251,36 @@ impl Collecting {
         Ok(Some(held))
     }
 
+    /// Takes free slots, and tries again while callers of the same moment each have a part of what they need.
     async fn take_free(&self) -> Result<Guards, Error> {
-        let (mut held, failure) = self.ask_for(self.drawn()).await;
-        let failure = failure.or(self.look_for_free(&mut held).await);
-        if held.iter().len() == self.permits {
-            return Ok(held);
+        let mut settling = Settling::begin(&self.call.core, &self.slot, None);
+        loop {
+            let (mut held, failure) = self.ask_for(self.drawn()).await;
+            let mut holders = Vec::new();
+            let failure = failure.or(self.look_for_free(&mut held, &mut holders).await);
+            if held.iter().len() == self.permits {
+                return Ok(held);
+            }
+            let race = *settling.race();
+            let is_in_the_way = held.iter().len() > 0 || race.is_repeated();
+            held.give_back(Duration::MAX).await;
+            // The caller's own slots count as those of a later one.
+            let is_later = |holder: &Holder| race.precedes(holder.token());
+            let closed = holders.iter().filter(|holder| !holder.as_ref().is_some_and(is_later)).count();
+            let is_split = is_in_the_way && closed + self.permits <= self.slots.number() as usize;
+            if failure.is_some() || !is_split || !settling.pause().await {
+                return Err(failure.unwrap_or_else(|| self.taken()));
+            }
         }
-        held.give_back(Duration::MAX).await;
-        Err(failure.unwrap_or_else(|| self.taken()))
     }
 
     fn taken(&self) -> Error {
-        Error::Taken { name: self.slot.name.clone(), operation: Operation::Lock, nodes: Vec::new() }
+        Error::Taken {
+            name: self.slot.name.clone(),
+            operation: Operation::Lock,
+            nodes: Vec::new(),
+            is_semaphore: true,
+        }
     }
 
     /// As many slots as the caller needs, at random.
@@ -259,8 +290,8 @@ impl Collecting {
     }
 
     /// Looks which slots are free, and asks for as many as are missing. So it takes none that another caller could use. Returns the first
-    /// failure that does not mean that a slot is taken.
-    async fn look_for_free(&self, held: &mut Guards) -> Option<Error> {
+    /// failure that does not mean that a slot is taken. Fills `holders` for the slots that were not free at the last look.
+    async fn look_for_free(&self, held: &mut Guards, holders: &mut Vec<Option<Holder>>) -> Option<Error> {
         let mut failure = None;
         for _ in 0..LOOKS {
             let missing = self.permits - held.iter().len();
@@ -271,11 +302,16 @@ impl Collecting {
             for slot in 0..self.slots.number() {
                 let (core, name) = (Arc::clone(&self.call.core), self.slot.name.slot(slot).ok()?);
                 let timeout = self.slot.timeout().min(self.call.time_left());
-                looks.spawn(async move { (slot, is_free(&core, name, timeout).await) });
+                looks.spawn(async move { (slot, look_at(&core, name, timeout).await) });
             }
             let mut free = Vec::new();
+            holders.clear();
             while let Some(looked) = looks.join_next().await {
-                free.extend(looked.ok().filter(|(_, is_free)| *is_free).map(|(slot, _)| slot));
+                match looked {
+                    Ok((slot, LockState::Free | LockState::Contended)) => free.push(slot),
+                    Ok((_, LockState::Held(holder))) => holders.push(Some(holder)),
+                    _ => holders.push(None),
+                }
             }
             if free.len() < missing {
                 break;
@@ -291,7 +327,13 @@ impl Collecting {
 
     /// Asks for these slots at once. Returns those that are free, and the first failure that does not mean that a slot is taken.
     async fn ask_for(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
-        let ask = async |slot: u32| self.call.ask(&self.slot.named(self.slot.name.slot(slot)?)).await;
+        let ask = async |slot: u32| {
+            let settings = self.slot.named(self.slot.name.slot(slot)?);
+            match self.is_try {
+                true => try_once(&self.call.core, &settings, None).await,
+                false => self.call.ask(&settings).await,
+            }
+        };
         let asked = slots.into_iter().map(ask);
         let (mut granted, mut failure) = (Guards::of(Vec::new()), None);
         for answer in together(asked).await {
@@ -321,8 +363,8 @@ impl Collecting {
     }
 }
 
-/// Looks at a lock until the answers of a majority agree, or for `timeout`. True if no client holds it.
-async fn is_free(core: &Arc<Core>, name: LockName, timeout: Duration) -> bool {
+/// Looks at a lock until the answers of a majority agree, or for `timeout`.
+async fn look_at(core: &Arc<Core>, name: LockName, timeout: Duration) -> LockState {
     let mut looking = core.look(&name, core.everyone(), timeout);
     let (mut holders, mut state) = (Vec::new(), LockState::Unknown);
     while !matches!(state, LockState::Free | LockState::Held(_)) {
@@ -331,7 +373,7 @@ async fn is_free(core: &Arc<Core>, name: LockName, timeout: Duration) -> bool {
         state = LockState::of(core.quorum, &holders.iter().map(Option::as_ref).collect::<Vec<_>>());
     }
     core.finish(false, looking.finish());
-    matches!(state, LockState::Free | LockState::Contended)
+    state
 }
 
 /// The longest expiry of the door.

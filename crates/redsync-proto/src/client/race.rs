@@ -1,0 +1,129 @@
+//! Tries that meet at a free lock.
+//!
+//! Callers that ask at the same moment can split the votes, so that none has a majority. One answer cannot tell such a rival from a
+//! holder whose other node is down. But a holder drew its token before the try began. So a caller gives way to earlier tokens at
+//! once, and asks again if only later ones keep it from a majority. The earliest caller gives way to nobody.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::{Quorum, facts_in};
+
+/// What one try knows about its place among rivals, from its first request to its last.
+///
+/// Nothing here affects who may hold a lock. A wrong wall clock only changes who asks again.
+#[derive(Clone, Copy, Debug)]
+pub struct Race {
+    /// When the try began: milliseconds since 1970, by the clock of its tokens.
+    since: u64,
+    is_reader: bool,
+    /// How long the first request took, with its undo.
+    round_trip: Duration,
+    repeats: u32,
+    paused: Duration,
+}
+
+/// What the refusals of one request say about a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outlook {
+    /// Earlier callers, other libraries and failed nodes leave no majority.
+    Closed,
+    /// A later caller has a majority.
+    Overtaken,
+    /// Later callers keep this one from a majority, and none of them is known to have one.
+    Split,
+}
+
+impl Race {
+    /// A try that began at `unix_millis`, and whose first request failed after `round_trip`.
+    pub const fn new(unix_millis: u64, is_reader: bool, round_trip: Duration) -> Self {
+        Self { since: unix_millis, is_reader, round_trip, repeats: 0, paused: Duration::ZERO }
+    }
+
+    /// Judges a request that missed the majority. Each refusal is the token that a node named, or `None` if the node failed.
+    pub fn outlook(&self, quorum: Quorum, refusals: &[Option<&str>]) -> Outlook {
+        let (mut later, mut closed) = (Vec::new(), 0);
+        for refusal in refusals {
+            match *refusal {
+                Some(token) if self.precedes(token) => later.push(token),
+                _ => closed += 1,
+            }
+        }
+        let has_majority = |token| later.iter().filter(|other| *other == token).count() >= quorum.majority();
+        match () {
+            () if closed > quorum.tolerated() || later.is_empty() => Outlook::Closed,
+            () if later.iter().any(has_majority) => Outlook::Overtaken,
+            () => Outlook::Split,
+        }
+    }
+
+    /// True if the caller of `token` may give way to this one. Callers of the same millisecond all ask again.
+    pub fn precedes(&self, token: &str) -> bool {
+        // A writer cannot see when readers came, and always gives way to them. So a reader also precedes writers that came just before.
+        let lead = if self.is_reader { READERS_LEAD + self.round_trip } else { Duration::ZERO };
+        facts_in(token).is_some_and(|facts| u128::from(facts.since) + lead.as_millis() >= self.since.into())
+    }
+
+    /// True if the try has asked more than once. Rivals may then have given way to it.
+    pub const fn is_repeated(&self) -> bool {
+        self.repeats > 0
+    }
+
+    /// The pause before the next request, or `None` if rivals have had enough time to give way. `random` chooses it.
+    ///
+    /// Pauses begin at up to a round trip, and double. They are random, so that two callers that both ask again do not meet again.
+    pub fn pause(&mut self, random: u32) -> Option<Duration> {
+        let left = (PATIENCE + self.round_trip * 2).saturating_sub(self.paused);
+        if left.is_zero() || self.repeats == MOST_REPEATS {
+            return None;
+        }
+        let longest = self.round_trip.saturating_mul(1 << self.repeats);
+        let pause = longest.mul_f64(f64::from(random) / f64::from(u32::MAX)).min(left);
+        (self.repeats, self.paused) = (self.repeats + 1, self.paused + pause);
+        Some(pause)
+    }
+}
+
+/// How long a rival's process may need to give way, beside its round trips.
+const PATIENCE: Duration = Duration::from_millis(100);
+
+/// How much earlier than a reader a writer may have come that is still asking, beside a round trip.
+const READERS_LEAD: Duration = Duration::from_millis(50);
+
+/// Ends a try on nodes that answer in no time.
+const MOST_REPEATS: u32 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{OwnerLabel, Token};
+
+    #[test]
+    fn a_try_asks_again_only_if_later_callers_split_the_votes() {
+        let drawn = |byte, millis| Token::drawn([byte; 20], &OwnerLabel::new("a").unwrap(), millis, true);
+        let tokens = [drawn(1, 999), drawn(2, 1000), drawn(3, 1001)];
+        let [earlier, same, later] = tokens.each_ref().map(|token| Some(token.as_str()));
+        let outlook = |is_reader, refusals: [_; 2]| {
+            Race::new(1000, is_reader, Duration::ZERO).outlook(Quorum::of(3).unwrap(), &refusals)
+        };
+        for split in [[later, None], [same, None], [earlier, later], [Some("other"), later]] {
+            assert_eq!(outlook(false, split), Outlook::Split, "{split:?}");
+        }
+        for closed in
+            [[earlier, None], [earlier, earlier], [Some("other"), None], [Some(Token::READERS), None]]
+        {
+            assert_eq!(outlook(false, closed), Outlook::Closed, "{closed:?}");
+        }
+        assert_eq!(outlook(false, [later, later]), Outlook::Overtaken);
+        assert_eq!(outlook(true, [earlier, None]), Outlook::Split);
+    }
+
+    #[test]
+    fn the_pauses_of_a_try_end() {
+        for (round_trip, in_all) in [(0, 0), (1, 102), (400, 900)] {
+            let mut race = Race::new(0, false, Duration::from_millis(round_trip));
+            let paused: Duration = core::iter::from_fn(|| race.pause(u32::MAX / 2)).sum();
+            assert_eq!(paused, Duration::from_millis(in_all));
+        }
+    }
+}
