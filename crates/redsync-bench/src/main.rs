@@ -8,6 +8,7 @@ mod cost;
 mod driver;
 mod faulty;
 mod floor;
+mod growth;
 mod hold;
 mod hung;
 mod load;
@@ -60,6 +61,8 @@ enum Measurement {
     Faulty(faulty::Options),
     /// Pairs with many names and many tasks.
     Scale(scale::Options),
+    /// The processor time for ten times the names, waiters or permits.
+    Growth(growth::Options),
     /// Pairs of other lock libraries, of Rust, Go, Node and Python.
     Peers(peers::Options),
     /// Many callers that want one lock: the gap between two holders, and the time that callers wait.
@@ -85,12 +88,13 @@ enum Runtime {
 }
 
 /// What `all` runs.
-const SHORT: [&str; 10] = [
+const SHORT: [&str; 11] = [
     "pairs --rounds 5 --millis 400",
     "cost",
     "fenced --rounds 5 --millis 400",
     "faulty --rounds 5 --millis 400",
     "scale --rounds 3 --millis 400",
+    "growth",
     "peers --rounds 3 --millis 400",
     "contend --nodes 1,3 --waiters 16,1000 --hold 0 --acquisitions 2000 --seconds 10",
     "hold --guards 20000 --expiry 10 --seconds 10",
@@ -128,6 +132,7 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Counted(counted) => counted.run().await,
         Measurement::Faulty(options) => faulty::measure(options, report).await,
         Measurement::Scale(options) => scale::measure(options, report).await,
+        Measurement::Growth(options) => growth::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,
         Measurement::Contend(options) => contend::measure(options, report).await,
         Measurement::Hold(options) => hold::measure(options, report).await,
