@@ -13,6 +13,7 @@ use crate::once::{self, Once};
 use crate::rules::Rule;
 use crate::semaphore::{self, Semaphore};
 use crate::several::{self, Several};
+use crate::tries::{self, Tries};
 use crate::world::World;
 use crate::{catalogue, trace};
 
@@ -49,7 +50,8 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let worlds = catalogue::all().into_iter().map(|world| (world.name, world.is_quick));
     let deployments = failover::all().into_iter().map(|deployment| (deployment.name, deployment.is_quick));
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
-    let others = [(Acknowledgement::NAME, true), (Several::NAME, true), (AtLeast::NAME, true)];
+    let others =
+        [(Acknowledgement::NAME, true), (Several::NAME, true), (Tries::NAME, true), (AtLeast::NAME, true)];
     let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, true));
     let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs);
     all.filter(|(_, is_short)| *is_short || !is_quick).map(|(name, _)| name).collect()
@@ -81,6 +83,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     match name {
         Acknowledgement::NAME => Some(run(&Acknowledgement { broken }, threads, seed)),
         Several::NAME => Some(run(&Several { broken }, threads, seed)),
+        Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
         AtLeast::NAME => Some(run(&AtLeast { broken }, threads, seed)),
         _ => None,
     }
@@ -142,6 +145,16 @@ impl Searched for Several {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         several::steps(path)
+    }
+}
+
+impl Searched for Tries {
+    fn title(&self) -> (&'static str, &'static str) {
+        (Self::NAME, Self::WORDS)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        tries::steps(path)
     }
 }
 

@@ -28,6 +28,7 @@
 //! | `moves` | what can happen next |
 //! | `failover`, `acknowledgement` | two models of their own: a primary with replicas may lose leases |
 //! | `several` | a model of its own: callers that want several names at once |
+//! | `tries` | a model of its own: callers that try a free lock at the same moment |
 //! | `at_least` | a model of its own: a lock that stays closed after an early release |
 //! | `semaphore` | a model of its own: callers that share a few slots |
 //! | `once` | another model: a job that runs once in each period |
@@ -54,6 +55,7 @@ mod several;
 mod step;
 mod time;
 mod trace;
+mod tries;
 mod wire;
 mod world;
 

@@ -128,6 +128,11 @@ rules! {
         "a grant that replicas acknowledge counts once all of them have it", "it counts once one of two has it";
     WaitsFollowAWrite, "wait-without-a-write", in "replicas",
         "a waiter writes something before it sends WAIT", "it sends WAIT alone, which looks at an older write";
+    // Tries at the same moment.
+    SplitVotesAreSettled, "split-is-taken", in "simultaneous-tries",
+        "a try asks again if only later callers keep it from a majority", "it reports that the lock is taken";
+    TriesKeepTheirAge, "age-of-the-newest-token", in "simultaneous-tries",
+        "a try gives way only to tokens from before its first request", "it compares them with its newest token";
     // Several names at once.
     NamesAreSorted, "unsorted-names", in "several-names",
         "a caller waits for its names in their order", "it waits for them in the order in which it was given them";
