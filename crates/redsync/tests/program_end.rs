@@ -3,7 +3,9 @@
 use std::future::pending;
 use std::time::{Duration, Instant};
 
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{connect, connect_to};
+use redsync::Redsync;
 use redsync_testkit::{RedisServer, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -87,6 +89,26 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
         });
 
         assert!(server.pttl("name") > 30_000);
+    }
+}
+
+#[test]
+fn a_release_that_fails_just_before_the_end_is_sent_again() {
+    for runtime in runtimes() {
+        let node = Scripted::new();
+        let mutex = Redsync::new(node.clone()).unwrap().mutex("name").expiry(MINUTE);
+
+        as_main(runtime, async {
+            node.disconnects(&[Kind::Release]);
+            drop(mutex.lock().await.unwrap());
+            while node.count(Kind::Release) < 2 {
+                tokio::task::yield_now().await;
+            }
+            node.answers(&[Kind::Release]);
+        });
+
+        let [another, _] = runtimes();
+        assert!(another.block_on(async { mutex.try_lock().await.unwrap().is_some() }));
     }
 }
 

@@ -108,21 +108,24 @@ pub(crate) struct Cover {
 }
 
 impl Cover {
-    /// Runs the `release` of the lock `name` in the spare runtime, because its own has dropped it.
+    /// Runs `release` in the spare runtime, because its own has dropped it. `unreported` is the lock and its expiry, unless the
+    /// outcome was reported before.
     pub(crate) fn rescue<R: Future<Output = ()> + Send + 'static>(
         &self,
-        name: LockName,
-        expiry: Duration,
+        unreported: Option<(LockName, Duration)>,
         release: impl FnOnce(Progress) -> R,
     ) {
-        let Some(spare) = spare_runtime() else { return events::unsent(&name, expiry) };
+        let Some(spare) = spare_runtime() else {
+            unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
+            return;
+        };
         let number = {
             let mut state = self.rescues.state.lock();
             state.last_number += 1;
             state.undecided += 1;
             state.unfinished += 1;
             let number = state.last_number;
-            state.unconfirmed.insert(number, (name, expiry));
+            state.unconfirmed.extend(unreported.map(|lock| (number, lock)));
             number
         };
         self.is_used.store(true, Ordering::Relaxed);

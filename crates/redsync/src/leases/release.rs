@@ -313,13 +313,13 @@ impl<D: Decided> Errand<D> {
     }
 
     /// Sends the request again where once may not be enough.
-    async fn follow_up(self) {
-        match &self.closing {
-            None => self.leases.retry_release().await,
+    async fn follow_up(leases: &Arc<LeaseSet>, closing: Option<&Closing>) {
+        match closing {
+            None => leases.retry_release().await,
             Some(closing) if closing.may_be_overtaken => {
                 // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
-                let clock = &self.leases.core.clock;
-                clock.sleep_until(clock.now() + self.leases.config.timing.timeout).await;
+                let clock = &leases.core.clock;
+                clock.sleep_until(clock.now() + leases.config.timing.timeout).await;
                 closing.send().finish().await;
             }
             Some(_) => {}
@@ -327,7 +327,7 @@ impl<D: Decided> Errand<D> {
     }
 }
 
-/// An errand in a runtime of the program. If that drops it before every node has answered or timed out, it is rescued.
+/// An errand in a runtime of the program. If that drops it before its end, it is rescued.
 struct Unsent<D: Decided> {
     errand: Option<Errand<D>>,
     cover: Arc<Cover>,
@@ -341,12 +341,10 @@ impl<D: Decided> Unsent<D> {
     async fn send(mut self) {
         if let Some(errand) = &mut self.errand {
             errand.send(None).await;
+            // Covered too: a runtime that ends may close the connection on one worker while another still runs this task.
+            Errand::<D>::follow_up(&errand.leases, errand.closing.as_ref()).await;
         }
-        let errand = self.errand.take();
-        drop(self);
-        if let Some(errand) = errand {
-            errand.follow_up().await;
-        }
+        self.errand = None;
     }
 }
 
@@ -356,11 +354,12 @@ impl<D: Decided> Drop for Unsent<D> {
         let leases = Arc::clone(&errand.leases);
         leases.expect_no_grants();
         let (expiry, running) = (leases.config.claim.expiry.as_duration(), leases.core.tasks.announce());
-        self.cover.rescue(leases.name(), expiry, |progress| async move {
+        let unreported = errand.decided.is_some().then(|| (leases.name(), expiry));
+        self.cover.rescue(unreported, |progress| async move {
             let _running = running;
             leases.core.connect(Some(&leases.config.claim.name)).await;
             errand.send(Some(progress)).await;
-            errand.follow_up().await;
+            Errand::<D>::follow_up(&errand.leases, errand.closing.as_ref()).await;
         });
     }
 }
