@@ -463,3 +463,31 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let locked = runtime.block_on(over(&path).mutex("name").timeout_factor(0.25).try_lock()).unwrap();
     drop(locked.expect("with room again, the lock is free"));
 }
+
+#[tokio::test]
+async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
+    let (directory, clock) = (tempfile::tempdir().unwrap(), redsync::clock::DrivenClock::new());
+    let path = directory.path().join("locks.db");
+    let node = redsync::node::SqliteNode::with_clock(&path, clock.clone());
+    let redsync = Redsync::builder().nodes(node).clock(clock.clone()).build().unwrap();
+    let take = async |name: String| {
+        let mutex = redsync.mutex(name).renew(false).fence_retention(Duration::from_secs(20));
+        let _ = mutex.fenced().lock().await.unwrap().into_lease();
+    };
+    let rows = |table: &str| -> i64 {
+        let file = rusqlite::Connection::open(&path).unwrap();
+        file.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+    };
+    for number in 0..600 {
+        take(number.to_string()).await;
+    }
+    clock.advance(Duration::from_secs(15));
+    take("a".into()).await;
+    assert_eq!(rows("redsync_fences"), 601, "counters stay for their retention");
+
+    clock.advance(Duration::from_secs(15));
+    take("b".into()).await;
+    take("c".into()).await;
+
+    assert_eq!((rows("redsync_fences"), rows("redsync_leases")), (3, 2));
+}

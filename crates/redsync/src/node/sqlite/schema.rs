@@ -51,6 +51,24 @@ pub(super) fn prepare(connection: &mut Connection, boot: &Boot, clock: &dyn Cloc
     Ok(present.max(VERSION))
 }
 
+/// Removes some expired rows, for a process that keeps the file open. Returns true if none is left.
+pub(super) fn sweep(connection: &Connection, now: i64, wall_micros: u64) -> rusqlite::Result<bool> {
+    /// So many names of each table, so that the transaction stays short.
+    const AT_ONCE: usize = 500;
+    let mut is_done = true;
+    for (table, end, now) in [
+        ("redsync_leases", "ends", now),
+        ("redsync_readers", "ends", now),
+        ("redsync_line", "deadline", now),
+        ("redsync_fences", "kept_until", micros(wall_micros)),
+    ] {
+        let expired = format!("FROM {table} WHERE {end} <= ?1");
+        let statement = format!("DELETE {expired} AND name IN (SELECT name {expired} LIMIT {AT_ONCE})");
+        is_done &= connection.execute(&statement, [now])? < AT_ONCE;
+    }
+    Ok(is_done)
+}
+
 /// Returns the first format that a program must know to use the file: the file's own, unless a row says otherwise.
 fn readable_from(connection: &Connection) -> rusqlite::Result<i64> {
     let format: i64 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
