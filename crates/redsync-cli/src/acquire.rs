@@ -143,7 +143,8 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     let will_vote = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(_), .. });
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
-    let advice = fence::advice(&error).or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
+    let advice = fence::advice(&error, &wait.fleet.prefix)
+        .or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
     let failure = Failure::from(error).with(if is_withheld { wait.first_use() } else { "" });
     if let Some(advice) = advice {
         return failure.advising(&advice);
@@ -325,6 +326,7 @@ impl<'a> Waiting<'a> {
             tokio::select! {
                 biased;
                 locked = locking => locked.map_err(|error| refused(error, self, began)),
+                never = self.warn_of_data(report) => match never {},
                 never = self.show_progress(report) => match never {},
             }
         };
@@ -344,6 +346,29 @@ impl<'a> Waiting<'a> {
                 None => return (name, inspection),
             };
         }
+    }
+
+    /// Warns once if the client waits behind a key that is probably no lock. That wait may never end.
+    async fn warn_of_data(&self, report: &Report) -> Infallible {
+        sleep(DATA_LOOK).await;
+        // With several names, the client may come to such a key later.
+        loop {
+            let (name, inspection) = self.look().await;
+            if inspection.ok().and_then(|look| look.holder()).is_some_and(|holder| holder.seems_no_lock()) {
+                let key = format!("{}{name}", self.fleet.prefix);
+                let message = format!(
+                    "waiting for lock {name:?}, but the key {key:?} seems to be no lock; if it is other data, \
+                     use another name or --prefix"
+                );
+                report.warning("no_lock", &message);
+                break;
+            }
+            if self.names.len() == 1 {
+                break;
+            }
+            sleep(LOG_DELAY).await;
+        }
+        pending().await
     }
 
     /// Reports what the client waits for, until it is dropped.
@@ -505,6 +530,8 @@ const MAX_TOKENS: usize = 1_000;
 
 /// A free lock takes less time than this. A shorter wait needs no report.
 const FIRST_LOOK: Duration = Duration::from_millis(300);
+/// Before the status line appears.
+const DATA_LOOK: Duration = Duration::from_millis(700);
 const NOTICEABLE_WAIT: Duration = Duration::from_secs(1);
 /// A wait of this length is worth a log line.
 const LOG_DELAY: Duration = Duration::from_secs(5);

@@ -83,6 +83,12 @@ pub(crate) const ENVIRONMENT: Table = &[
         "1 means --machine, unless --node or --machine is given. `run --machine` sets it for its command, unless you have \
          named a store.",
     ),
+    (
+        "REDSYNC_PREFIX",
+        "The text that all keys begin with, unless --prefix is given. `run --prefix` sets it for its command, unless you have set \
+         it.",
+    ),
+    ("REDSYNC_INHERITED_PREFIX", "`run` sets this to the same value if it has set REDSYNC_PREFIX."),
     ("REDSYNC_RESTART_GUARD", "on or off, unless --restart-guard is given."),
     ("REDSYNC_MAX_EXPIRY", "The longest expiry of any client, unless --max-expiry is given."),
     (

@@ -29,6 +29,7 @@ mod nodes_file;
 mod once;
 mod orphans;
 mod outlasting;
+mod prefix;
 mod providers;
 mod queue;
 mod refusals;

@@ -14,7 +14,17 @@ use crate::error::{Error, ErrorKind, Lost, NodeError};
 use crate::node::Node;
 #[cfg(feature = "redis")]
 use crate::node::NodeFault;
+use crate::protocol::words::clean;
 use crate::protocol::{Fence, LockName};
+
+/// A lock's name in a field of an event or span. A name may come from a request, so line breaks and hidden characters are escaped.
+pub(crate) struct Shown<'a>(pub(crate) &'a LockName);
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&clean(self.0.as_str(), usize::MAX))
+    }
+}
 
 /// A call acquired the lock.
 ///
@@ -27,36 +37,47 @@ pub(crate) fn acquired(
     remaining: impl Fn() -> Duration,
 ) {
     let (waited_ms, remaining_ms) = (|| millis(waited()), || millis(remaining()));
-    tracing::debug!(%lock, outcome = "acquired", tries, waited_ms = waited_ms(), remaining_ms = remaining_ms(), "lock acquired");
+    tracing::debug!(lock = %Shown(lock), outcome = "acquired", tries, waited_ms = waited_ms(), remaining_ms = remaining_ms(), "lock acquired");
     metric::acquisition("acquired", waited);
 }
 
 /// A call ended without the lock.
 pub(crate) fn not_acquired(lock: &LockName, tries: u32, waited: Duration, error: &Error) {
     let outcome = outcome(error);
-    tracing::debug!(%lock, outcome, tries, waited_ms = millis(waited), %error, "lock not acquired");
+    tracing::debug!(lock = %Shown(lock), outcome, tries, waited_ms = millis(waited), %error, "lock not acquired");
     metric::acquisition(outcome, || waited);
 }
 
 /// The caller cancelled its wait.
 pub(crate) fn cancelled(lock: &LockName, tries: u32, waited: Duration) {
-    tracing::debug!(%lock, outcome = "cancelled", tries, waited_ms = millis(waited), "lock not acquired");
+    tracing::debug!(lock = %Shown(lock), outcome = "cancelled", tries, waited_ms = millis(waited), "lock not acquired");
     metric::acquisition("cancelled", || waited);
 }
 
 /// A caller waits until the votes of restarted nodes count.
 pub(crate) fn waits_for_restarted(lock: &LockName, wait: Duration, error: &Error) {
-    tracing::info!(%lock, wait_ms = millis(wait), %error, "waiting for restarted nodes");
+    tracing::info!(lock = %Shown(lock), wait_ms = millis(wait), %error, "waiting for restarted nodes");
 }
 
 /// A task waits without a limit for a lock that it has acquired itself.
 pub(crate) fn waits_for_itself(lock: &LockName) {
-    tracing::warn!(%lock, "lock is held by its own waiter");
+    tracing::warn!(lock = %Shown(lock), "lock is held by its own waiter");
+}
+
+/// Warns if a caller waits because of `refusal`, and the key is probably no lock. Returns true if it has warned.
+///
+/// The event leaves out the value, which is the application's data.
+pub(crate) fn waits_behind_data(lock: &LockName, refusal: &Error) -> bool {
+    let has_data =
+        |error: &&NodeError| matches!(error, NodeError::Taken { holder, .. } if holder.seems_no_lock());
+    let Some(node) = refusal.nodes().iter().find(has_data).map(NodeError::node) else { return false };
+    tracing::warn!(lock = %Shown(lock), node, "waiting behind a key that seems to be no lock");
+    true
 }
 
 /// A node granted, but its vote does not count: it may have forgotten another lease.
 pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Duration>) {
-    tracing::debug!(%lock, %node, wait_ms = wait.map(millis), "vote withheld");
+    tracing::debug!(lock = %Shown(lock), %node, wait_ms = wait.map(millis), "vote withheld");
     metric::withheld(node);
 }
 
@@ -64,8 +85,8 @@ pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Du
 pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
     let remaining_ms = millis(remaining);
     match again {
-        true => tracing::info!(%lock, outcome = "renewed", remaining_ms, "lock renewed again"),
-        false => tracing::trace!(%lock, outcome = "renewed", remaining_ms, "lock renewed"),
+        true => tracing::info!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed again"),
+        false => tracing::trace!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed"),
     }
     metric::renewal("renewed");
 }
@@ -74,27 +95,27 @@ pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
 pub(crate) fn not_renewed(lock: &LockName, remaining: Duration, error: &Error, is_first: bool) {
     let (outcome, remaining_ms) = (outcome(error), millis(remaining));
     match is_first {
-        true => tracing::warn!(%lock, outcome, remaining_ms, %error, "lock not renewed"),
-        false => tracing::debug!(%lock, outcome, remaining_ms, %error, "lock not renewed"),
+        true => tracing::warn!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed"),
+        false => tracing::debug!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed"),
     }
     metric::renewal(outcome);
 }
 
 /// A guard retook its lease on a node that had lost it.
 pub(crate) fn retaken(lock: &LockName, node: &dyn fmt::Display) {
-    tracing::info!(%lock, %node, "lease taken again on a node that had lost it");
+    tracing::info!(lock = %Shown(lock), %node, "lease taken again on a node that had lost it");
 }
 
 /// The nodes' fence counters differ. The holder raises a majority to `number`.
 pub(crate) fn fences_differ(lock: &LockName, number: Fence) {
-    tracing::debug!(%lock, fence = number.as_u64(), "fence counters differ");
+    tracing::debug!(lock = %Shown(lock), fence = number.as_u64(), "fence counters differ");
     metric::fences_differ();
 }
 
 /// A guard was lost.
 pub(crate) fn lost(lost: &Lost, held: Duration) {
     let cause = lost.cause().map(tracing::field::display);
-    tracing::error!(lock = %lost.name(), held_ms = millis(held), remaining_ms = 0, error = cause, "lock lost");
+    tracing::error!(lock = %Shown(lost.name()), held_ms = millis(held), remaining_ms = 0, error = cause, "lock lost");
     metric::loss();
     metric::held(|| held);
 }
@@ -106,7 +127,7 @@ pub(crate) fn held(held: impl FnOnce() -> Duration) {
 
 /// A guard was converted to a lease without a release.
 pub(crate) fn handed_on(lock: &LockName) {
-    tracing::debug!(%lock, outcome = "handed_on", "lock handed on");
+    tracing::debug!(lock = %Shown(lock), outcome = "handed_on", "lock handed on");
 }
 
 /// A held lock was adopted by its lease, or the adoption failed.
@@ -114,28 +135,32 @@ pub(crate) fn adopted(lock: &LockName, remaining: impl Fn() -> Duration, result:
     match result {
         Ok(()) => {
             let remaining_ms = || millis(remaining());
-            tracing::debug!(%lock, outcome = "adopted", remaining_ms = remaining_ms(), "lock adopted");
+            tracing::debug!(lock = %Shown(lock), outcome = "adopted", remaining_ms = remaining_ms(), "lock adopted");
         }
-        Err(error) => tracing::debug!(%lock, outcome = outcome(error), %error, "lock not adopted"),
+        Err(error) => {
+            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not adopted")
+        }
     }
 }
 
 /// A lock was released, or the release failed.
 pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
     match result {
-        Ok(_) => tracing::debug!(%lock, outcome = "released", "lock released"),
-        Err(error) => tracing::debug!(%lock, outcome = outcome(error), %error, "lock not released"),
+        Ok(_) => tracing::debug!(lock = %Shown(lock), outcome = "released", "lock released"),
+        Err(error) => {
+            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not released")
+        }
     }
 }
 
 /// The caller gets its work's result, and does not see this error of the release.
 pub(crate) fn done_unreleased(error: &Error) {
-    tracing::warn!(lock = error.name().map(LockName::as_str), %error, "work is done, but its release failed");
+    tracing::warn!(lock = error.name().map(|name| tracing::field::display(Shown(name))), %error, "work is done, but its release failed");
 }
 
 /// The work of a job returned an error, which its caller may overlook. The error is of any type, so the event cannot show it.
 pub(crate) fn job_failed(lock: &LockName) {
-    tracing::warn!(%lock, "job failed");
+    tracing::warn!(lock = %Shown(lock), "job failed");
 }
 
 #[cfg(feature = "tls")]
@@ -146,7 +171,7 @@ pub(crate) fn certificate_file_unusable(error: &str) {
 /// The runtime has ended, and no majority has confirmed the release of a lock in time.
 pub(crate) fn unsent(lock: &LockName, expiry: Duration) {
     tracing::warn!(
-        %lock,
+        lock = %Shown(lock),
         expiry_ms = millis(expiry),
         "no runtime is left to release this lock in; it stays taken until it expires",
     );

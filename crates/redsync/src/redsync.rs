@@ -12,6 +12,7 @@ use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
 use crate::leases::Core;
 use crate::node::identities::{Identities, Voter};
+use crate::node::prefixed::{Prefix, Prefixed};
 #[cfg(feature = "redis")]
 use crate::node::redis::connect::credentials::{Credentials, CredentialsFn};
 use crate::node::{self, ClientId, IntoNodes, Node, NodeFault};
@@ -107,6 +108,7 @@ impl Redsync {
             nodes: Vec::new(),
             clock: None,
             owner: None,
+            prefix: String::new(),
             restart_guard: None,
             max_expiry: None,
             confirm_grants: false,
@@ -257,6 +259,7 @@ pub struct Builder {
     nodes: Vec<Listed>,
     clock: Option<Arc<dyn Clock>>,
     owner: Option<String>,
+    prefix: String,
     restart_guard: Option<bool>,
     max_expiry: Option<Duration>,
     confirm_grants: bool,
@@ -337,6 +340,30 @@ impl Builder {
         self
     }
 
+    /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
+    ///
+    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key is the prefix and then its
+    /// name, with nothing between them. So another library, or a client without a prefix, shares the lock under that whole name.
+    ///
+    /// Every name that you pass or get is without the prefix: those of guards, [leases](crate::Lease), listings, errors and events.
+    /// So a client needs the same prefix to adopt a lease. [`Redsync::list`] shows only the locks within the prefix.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use redsync::Redsync;
+    ///
+    /// let redsync = Redsync::builder().urls(["memory:"]).prefix("lock:").connect().await?;
+    /// let guard = redsync.mutex("orders:42").lock().await?; // the key is lock:orders:42
+    /// assert_eq!(guard.name().as_str(), "orders:42");
+    /// # guard.unlock().await
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
     /// Whether restarted nodes must wait before they vote, for all locks without an option of their own; see
     /// [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and where another server may take a node's place.
     pub fn restart_guard(mut self, guard: bool) -> Self {
@@ -388,7 +415,7 @@ impl Builder {
     /// # Errors
     ///
     /// * [`Error::InvalidUrl`].
-    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label.
+    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label or prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
         // No other client shares such a node, so none can disagree about the time.
@@ -400,6 +427,7 @@ impl Builder {
             }
             None => Arc::new(SystemClock),
         };
+        let prefix = Prefix::new(&self.prefix)?;
         let mut nodes: Vec<Arc<dyn Node>> = Vec::with_capacity(self.nodes.len());
         for listed in self.nodes {
             let node = match listed {
@@ -414,7 +442,10 @@ impl Builder {
             if nodes.iter().any(|other| other.to_string() == name) {
                 return Err(Error::DuplicateNode { first: name.clone(), second: name });
             }
-            nodes.push(node);
+            nodes.push(match &prefix {
+                Some(prefix) => Arc::new(Prefixed::new(node, prefix.clone())),
+                None => node,
+            });
         }
         let quorum = Quorum::of(nodes.len())?;
         let owner = self.owner.map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
@@ -434,6 +465,7 @@ impl Builder {
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
             owner,
+            prefix,
         };
         let (client, tickets) = (ClientId::random(), Tickets::new(quorum.nodes()));
         events::describe(&nodes);

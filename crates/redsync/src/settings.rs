@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::node::Claim;
+use crate::node::prefixed::Prefix;
 use crate::options::{LockOptions, TokenFn};
 use crate::protocol::leases::LeaseTerm;
 use crate::protocol::{
@@ -44,6 +45,7 @@ impl Settings {
         options: LockOptions,
         defaults: &Defaults,
     ) -> Result<Self, InvalidOption> {
+        defaults.check_name(&name)?;
         let restart_guard = options.restart_guard.unwrap_or(defaults.restart_guard);
         let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
         let timing = Timing::of(Expiry::new(options.expiry)?, &options, max_expiry)?;
@@ -233,4 +235,13 @@ pub(crate) struct Defaults {
     /// The longest expiry of any client, if there is such a limit.
     pub(crate) max_expiry: Option<Expiry>,
     pub(crate) confirm_grants: bool,
+    pub(crate) prefix: Option<Prefix>,
+}
+
+impl Defaults {
+    /// Refuses a name that makes no key with the prefix, before any node is asked.
+    #[inline]
+    pub(crate) fn check_name(&self, name: &LockName) -> Result<(), InvalidOption> {
+        self.prefix.as_ref().map_or(Ok(()), |prefix| prefix.key_of(name).map(drop))
+    }
 }

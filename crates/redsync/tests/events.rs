@@ -207,6 +207,51 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
 }
 
 #[test]
+fn a_name_cannot_forge_a_line_of_the_log() {
+    let redsync = over(["memory:".to_owned()]);
+    let name = "a\nERROR \u{1b}[2Jb";
+
+    let log = log_of(|| async {
+        let guard = redsync.mutex(name).lock().await.unwrap();
+        assert!(redsync.mutex(name).try_lock().await.unwrap().is_none());
+        guard.unlock().await.unwrap();
+        redsync.lock_all([name]).lock().await.unwrap().unlock().await.unwrap();
+        drop(redsync.semaphore(name, 2).acquire().await.unwrap());
+    });
+
+    assert_eq!(log.only("lock not acquired").fields["lock"], r"a\nERROR \u{1b}[2Jb");
+    for recorded in log.0.lock().unwrap().iter() {
+        assert!(!recorded.fields.values().any(|value| value.contains(char::is_control)), "{recorded:?}");
+    }
+}
+
+#[test]
+fn a_waiter_behind_other_data_warns_once_and_one_behind_a_lock_does_not() {
+    let server = RedisServer::start();
+    server.command(&["SET", "cached", r#"{"id":42}"#, "EX", "50"]);
+    server.command(&["SET", "counter", "7"]);
+    server.command(&["SET", "foreign", "q0Zl3n1d+8uJm2Yx/TbA9w==", "EX", "600"]);
+    let redsync = over([server.url()]);
+
+    let log = log_of(|| async {
+        let wait = async |name, wait: Wait| redsync.mutex(name).wait(wait).lock().await.unwrap_err();
+        let limit = Wait::from(Duration::from_secs(2));
+        let polling = Wait::tries(3).retry_delay(Duration::from_millis(10));
+        tokio::join!(
+            wait("cached", limit.clone()),
+            wait("cached", polling),
+            wait("counter", limit.clone()),
+            wait("foreign", limit),
+        );
+    });
+
+    let warnings = log.named("waiting behind a key that seems to be no lock");
+    let mut locks: Vec<&str> = warnings.iter().map(|warning| warning.fields["lock"].as_str()).collect();
+    locks.sort_unstable();
+    assert_eq!(locks, ["cached", "cached", "counter"]);
+}
+
+#[test]
 fn the_event_of_a_taken_lock_names_the_holder() {
     let (server, redsync) = one_server();
     server.set("orders", "5f1c@web-2:311", Some(60_000));

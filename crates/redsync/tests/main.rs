@@ -46,6 +46,7 @@ mod patience;
 mod paused_holder;
 mod paused_time;
 mod permissions;
+mod prefix;
 mod program_end;
 mod providers;
 mod queue_order;

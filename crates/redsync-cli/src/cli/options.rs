@@ -38,6 +38,13 @@ pub(crate) struct Global {
     /// environment and /etc/redsync/nodes.
     #[arg(long, global = true)]
     pub(crate) machine: bool,
+    /// Begin the key of each lock with TEXT, such as lock:
+    ///
+    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several environments apart on one
+    /// server. Names, patterns and leases are always without it, so pass the same prefix to every command. `ls` shows only
+    /// the locks within it.
+    #[arg(long, value_name = "TEXT", global = true)]
+    pub(crate) prefix: Option<String>,
     /// Ignore the votes of restarted nodes [default: on with several nodes]
     ///
     /// A restarted node may have forgotten the holder. Its vote does not count until it has been up for

@@ -104,12 +104,23 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["expiry", "max_hold", "at_least", "owner", "payload", "no_fence", "barging", "timeout_factor"],
     ),
     ("Losing the lock", &["on_lost", "warn_signal", "ask_signal", "lock_delay"]),
-    ("Nodes and output", &["nodes", "machine", "restart_guard", "max_expiry", "json", "quiet", "verbose"]),
+    (
+        "Nodes and output",
+        &["nodes", "machine", "prefix", "restart_guard", "max_expiry", "json", "quiet", "verbose"],
+    ),
 ];
 
 /// The options that `-h` leaves out.
-const RARE: &[&str] =
-    &["exclusive", "ask_signal", "lock_delay", "barging", "timeout_factor", "restart_guard", "max_expiry"];
+const RARE: &[&str] = &[
+    "exclusive",
+    "ask_signal",
+    "lock_delay",
+    "barging",
+    "timeout_factor",
+    "prefix",
+    "restart_guard",
+    "max_expiry",
+];
 
 const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, a lock covers this user on this machine only. cron \
                         does not pass REDSYNC_NODES on: use the file.";

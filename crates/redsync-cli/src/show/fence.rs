@@ -69,12 +69,12 @@ impl fmt::Display for FenceState {
 }
 
 /// Advice for a lock whose counter a node cannot raise. `None` for other errors.
-pub(crate) fn advice(error: &Error) -> Option<String> {
+pub(crate) fn advice(error: &Error, prefix: &str) -> Option<String> {
     let is_uncounted = |error: &&NodeError| matches!(error, NodeError::Failed { source, .. } if source.code() == Some(UNCOUNTED));
     let mut uncounted = error.nodes().iter().filter(is_uncounted).peekable();
     uncounted.peek()?;
     let key = error.name().filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));
-    Some(match key {
+    Some(match key.and_then(|name| name.with_prefix(prefix).ok()) {
         Some(name) => format!(
             "; delete the key {} if its value is junk (the counter restarts from the current time), or use --no-fence",
             for_shell(&counter_key(name.as_str()))

@@ -7,4 +7,5 @@ pub(crate) mod node_list;
 pub(crate) mod nodes;
 pub(crate) mod nodes_file;
 pub(crate) mod origin;
+pub(crate) mod prefix;
 pub(crate) mod risks;

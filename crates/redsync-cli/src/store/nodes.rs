@@ -20,7 +20,7 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::node_list::{self, MACHINE, NODES};
 use crate::store::nodes_file::{self, NodesFile};
 use crate::store::origin::Origin;
-use crate::store::risks;
+use crate::store::{prefix, risks};
 use crate::text::{duration, variables};
 
 /// The nodes that keep the locks.
@@ -40,6 +40,8 @@ pub(crate) struct Fleet {
     urls: Vec<String>,
     /// The longest expiry of any client, if the user has set one.
     pub(crate) max_expiry: Option<Duration>,
+    /// What all keys begin with. It may be empty.
+    pub(crate) prefix: String,
 }
 
 /// The environment variable for `--restart-guard`.
@@ -106,7 +108,8 @@ pub(crate) async fn open(
 ) -> Result<Fleet, Failure> {
     let nodes = nodes(given)?;
     let restart_guard = restart_guard(given)?;
-    let mut builder = Redsync::builder();
+    let prefix = prefix::of(given);
+    let mut builder = Redsync::builder().prefix(&prefix);
     if let Some(guard) = restart_guard {
         builder = builder.restart_guard(guard);
     }
@@ -131,7 +134,7 @@ pub(crate) async fn open(
         Nodes::Urls(urls, source) => {
             let fleet =
                 open_urls(urls, &source, builder, report).await.map_err(|failure| source.locate(failure))?;
-            return Ok(Fleet { source: Some(source), max_expiry, ..fleet });
+            return Ok(Fleet { source: Some(source), max_expiry, prefix, ..fleet });
         }
         Nodes::Machine => LocalStore::of_this_machine(),
         Nodes::User => {
@@ -141,7 +144,7 @@ pub(crate) async fn open(
         }
     };
     report_scope(&store, among_machines.is_some() && store.scope == Scope::User, report);
-    open_store(store, node, builder)
+    Ok(Fleet { prefix, ..open_store(store, node, builder)? })
 }
 
 /// Prints whom the store's locks exclude, unless that `is_said`: once for each store, or with `--verbose` always. Warns if its disk is unfit.
@@ -167,6 +170,7 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<F
         answer_time: None,
         urls: Vec::new(),
         max_expiry: None,
+        prefix: String::new(),
     })
 }
 
@@ -177,7 +181,9 @@ pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Optio
     LocalStore::directory_of_this_user()?;
     let store = LocalStore::of_this_user(report).ok()?;
     let node = SqliteNode::new(&store.path);
-    open_store(store, node, Redsync::builder()).ok().filter(|own| own.origin() == origin)
+    let prefix = prefix::own(given).unwrap_or_default();
+    let own = open_store(store, node, Redsync::builder().prefix(&prefix)).ok()?;
+    (own.origin() == origin).then_some(Fleet { prefix, ..own })
 }
 
 async fn open_urls(
@@ -207,6 +213,7 @@ async fn open_urls(
         answer_time: None,
         urls,
         max_expiry: None,
+        prefix: String::new(),
     };
     fleet.refuse_duplicates().await?;
     Ok(fleet)
@@ -249,10 +256,11 @@ impl Fleet {
 
     /// Where redsync looks for locks, for messages.
     pub(crate) fn place(&self) -> String {
-        match &self.source {
+        let place = match &self.source {
             Some(source) => format!("{} (from {source})", self.addresses.join(", ")),
             None => self.store.iter().map(LocalStore::in_words).collect(),
-        }
+        };
+        if self.prefix.is_empty() { place } else { format!("{place}, with the prefix {:?}", self.prefix) }
     }
 
     /// True if the user has named these nodes, or this store.
@@ -423,6 +431,10 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
 
 /// The variables to set for the command of `run` with these arguments. Those with `None` are to be removed.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
+    [nodes_for_command(given), prefix::for_command(given)].concat()
+}
+
+fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     // The command reads the file itself, so no password enters its environment. It may change its directory first.
     if let Some(file) = NodesFile::find() {
         let absolute = path::absolute(&file.path).ok().filter(|absolute| *absolute != file.path);

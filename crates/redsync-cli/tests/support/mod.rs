@@ -87,6 +87,7 @@ impl Machine {
             .env("XDG_STATE_HOME", self.directory.path().join("state"))
             .env_remove("REDSYNC_NODES")
             .env_remove("REDSYNC_MACHINE")
+            .env_remove("REDSYNC_PREFIX")
             .env("REDSYNC_NODES_FILE", "none")
             .env("REDSYNC_RESTART_GUARD", self.restart_guard)
             .stdin(Stdio::null());

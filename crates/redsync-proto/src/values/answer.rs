@@ -104,6 +104,23 @@ impl Holder {
     pub const fn time_left(&self) -> TimeLeft {
         self.time_left
     }
+
+    /// True if the key is probably other data than a lock, such as a cached value.
+    ///
+    /// Lock libraries write a random text with an expiry. So this is a key without an expiry, a value with other characters than such
+    /// a text has, or a value too short to be random that lasts for more than a minute.
+    pub fn seems_no_lock(&self) -> bool {
+        if self.owner().is_some() || self.token == crate::Token::READERS {
+            return false;
+        }
+        let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
+        let is_token = self.token.len() <= crate::Token::MAX_BYTES && self.token.bytes().all(is_of_token);
+        match self.time_left {
+            TimeLeft::Forever => true,
+            TimeLeft::For(left) => !is_token || self.token.len() < 16 && left > Duration::from_secs(60),
+            TimeLeft::Unknown => !is_token,
+        }
+    }
 }
 
 /// The owner's label, or the beginning of a token without one.

@@ -107,8 +107,43 @@ impl LockName {
     }
 }
 
+/// The names under which nodes keep the locks of a client with a prefix.
+impl LockName {
+    /// `prefix` and this name. For a lock of a semaphore, the prefix comes before the semaphore's name.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the two together are too long, or contain a reserved part.
+    #[doc(hidden)]
+    pub fn with_prefix(&self, prefix: &str) -> Result<Self, InvalidOption> {
+        const PURPOSE: &str = "with this prefix";
+        if let Some((semaphore, part)) = split(&self.0) {
+            return self.derive(format!("{prefix}{semaphore}"), PURPOSE)?.part(part);
+        }
+        let key = self.derive(format!("{prefix}{self}"), PURPOSE)?;
+        match part_of(&key.0) {
+            Some(_) => Err(InvalidOption::new("name", "with this prefix, it is a lock of a semaphore")),
+            None => Ok(key),
+        }
+    }
+
+    /// The reverse of [`with_prefix`](Self::with_prefix). `None` for a lock outside the prefix.
+    #[doc(hidden)]
+    pub fn without_prefix(&self, prefix: &str) -> Option<Self> {
+        match split(&self.0) {
+            Some((semaphore, part)) => Self::new(semaphore.strip_prefix(prefix)?).ok()?.part(part).ok(),
+            None => Self::new(self.0.strip_prefix(prefix)?).ok(),
+        }
+    }
+}
+
 /// Which lock of a semaphore has this name, if it is one. The request to release a slot is one, too.
 fn part_of(name: &str) -> Option<&str> {
+    split(name).map(|(_, part)| part)
+}
+
+/// Returns the semaphore's name too.
+fn split(name: &str) -> Option<(&str, &str)> {
     let untagged = name.strip_prefix('{').and_then(|name| name.split_once(AFTER_NAME));
     let untagged = untagged.filter(|(semaphore, _)| !has_hash_tag(semaphore));
     let tagged = name.split_once(AFTER_TAGGED).filter(|(semaphore, _)| has_hash_tag(semaphore));
@@ -120,7 +155,7 @@ fn part_of(name: &str) -> Option<&str> {
             !semaphore.is_empty() && !LockName::RESERVED.iter().any(|reserved| semaphore.contains(reserved));
         is_own && (is_slot || *part == MARK)
     };
-    untagged.into_iter().chain(tagged).find(is_part).map(|(_, part)| part)
+    untagged.into_iter().chain(tagged).find(is_part)
 }
 
 fn is_hash(text: &str) -> bool {

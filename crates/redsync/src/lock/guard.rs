@@ -345,7 +345,7 @@ impl<F> Guard<F> {
                 Err(Error::Lost(lost))
             }
             Standing::Held | Standing::Released => {
-                let span = tracing::debug_span!("unlock", lock = %self.name());
+                let span = tracing::debug_span!("unlock", lock = %events::Shown(self.name()));
                 let result = self.leases.release().instrument(span).await;
                 // Outside of a runtime nothing was begun; the background does it, as for a guard that is dropped.
                 self.releases_on_drop = matches!(result, Err(Error::Runtime { .. }));

@@ -321,7 +321,7 @@ impl<F: MaybeFence> Mutex<F> {
         let settings = self.settings()?;
         let began = self.redsync.core.attend_caller()?;
         let mut acquiring = Acquiring::begin(&self.redsync.core, &settings.name, began);
-        let span = tracing::debug_span!("lock", lock = %settings.name);
+        let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
         let locked =
             wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring).instrument(span).await;
         acquiring.end(locked)?.fenced()
@@ -389,7 +389,7 @@ impl<F: MaybeFence> Mutex<F> {
         let mut acquiring =
             Acquiring::begin(&self.redsync.core, &settings.name, self.redsync.core.clock.now());
         acquiring.tries = 1;
-        let span = tracing::debug_span!("lock", lock = %settings.name);
+        let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
         let tried = try_once(&self.redsync.core, &settings, None).instrument(span).await;
         match acquiring.end(tried) {
             Ok(guard) => guard.fenced().map(Some),

@@ -26,6 +26,7 @@ pub(crate) async fn poll(
     let mut unreachable_since: Option<Instant> = None;
     let mut verdict: Option<Error> = None;
     let (mut counted, mut waits, mut has_told) = (0_u32, 0_u32, false);
+    let mut has_warned = settings.patience == Patience::Tries(1);
     loop {
         counted = counted.saturating_add(1);
         *tries = tries.saturating_add(1);
@@ -42,6 +43,7 @@ pub(crate) async fn poll(
             // No further try can end differently.
             return Err(error);
         }
+        has_warned = has_warned || events::waits_behind_data(&settings.name, &error);
         let wait = error.wait_for_restarted();
         if let Some(wait) = wait {
             // The nodes will vote soon. So this counts as no try, and as no failure to reach them.

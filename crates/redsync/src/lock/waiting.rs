@@ -36,8 +36,16 @@ pub(crate) async fn wait_in_queue(
         may_be_stale = core.may_fail_over() && core.is_connected(Some(&settings.name));
     }
     let ticket = ticket.unwrap_or_else(|| core.tickets.draw(&core.clock, began));
-    let mut wait =
-        QueuedCall { waiters, settings, ticket, began, end, setbacks: Setbacks::default(), has_told: false };
+    let mut wait = QueuedCall {
+        waiters,
+        settings,
+        ticket,
+        began,
+        end,
+        setbacks: Setbacks::default(),
+        has_told: false,
+        has_warned: false,
+    };
     let mut is_ticket_new = !has_asked;
     loop {
         *tries = tries.saturating_add(1);
@@ -94,6 +102,8 @@ struct QueuedCall<'a> {
     setbacks: Setbacks,
     /// True if an event has said that the caller waits for restarted nodes.
     has_told: bool,
+    /// True if an event has said that the key is probably no lock.
+    has_warned: bool,
 }
 
 impl QueuedCall<'_> {
@@ -121,6 +131,7 @@ impl QueuedCall<'_> {
             (core.clock.now(), self.waiters.join(attempt.leases(), self.ticket, self.began));
         if let Some(refusal) = refusal {
             waiter.heard(&refusal, self.began);
+            self.has_warned = self.has_warned || events::waits_behind_data(&self.settings.name, &refusal);
             if let Some(wait) = refusal.wait_for_restarted()
                 && !std::mem::replace(&mut self.has_told, true)
             {
@@ -147,6 +158,11 @@ impl QueuedCall<'_> {
                 if core.keeper.any(|leases| leases.is_of(caller, name)) {
                     events::waits_for_itself(name);
                 }
+            }
+            // By now the nodes have said whether the key expires.
+            if !self.has_warned && now.saturating_since(joined) >= Duration::from_secs(1) {
+                self.has_warned =
+                    events::waits_behind_data(&self.settings.name, &waiter.error(self.began, now));
             }
             let look_at = waiter.look_again_at(self.began, now)?;
             if !waiter.attend() {

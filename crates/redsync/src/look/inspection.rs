@@ -23,6 +23,7 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let name = LockName::new(name)?;
+        self.core.defaults.check_name(&name)?;
         self.core.attend_caller()?;
         self.core.connect(Some(&name)).await;
         let answers = self

@@ -20,6 +20,7 @@ mod memory;
 mod open;
 mod parameters;
 pub(crate) mod place;
+pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 mod scheme;

@@ -221,7 +221,7 @@ impl InOrder {
         let call = &self.call;
         let asked = self.wanted[..number].iter_mut().map(|Wanted { settings, acquiring }| {
             acquiring.tries = 1;
-            let span = tracing::debug_span!("lock", lock = %settings.name);
+            let span = tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
             call.ask(settings).instrument(span)
         });
         let (mut granted, mut refused) = (Guards::of(Vec::new()), Vec::new());
@@ -246,7 +246,7 @@ impl InOrder {
             }
             let kept = held.iter().len();
             let Some(Wanted { settings, acquiring }) = self.wanted.get_mut(kept) else { break };
-            let span = tracing::debug_span!("lock", lock = %settings.name);
+            let span = tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
             let waiting = wait_and_lock(&self.call.waiters, settings, Some(self.call.ticket), acquiring)
                 .instrument(span);
             let lost = async {

@@ -187,7 +187,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
     let most = detail.char_indices().nth(1_000).map_or(detail.len(), |(at, _)| at);
     let said = format!("{code} {}", account.blank(&detail[..most]));
     let said = clean(said.trim(), QUOTED);
-    let user = account.user();
+    let user = account.shown_user();
     let is_unknown = detail.to_ascii_lowercase().starts_with("unknown command");
     let (message, remedy) = match code {
         "WRONGTYPE" => ("the key of this name holds something other than a lock".to_owned(), None),

@@ -1,5 +1,6 @@
 //! A node on a Redis or Valkey server.
 
+mod acl;
 mod acquire;
 pub(crate) mod client;
 pub(crate) mod connect;

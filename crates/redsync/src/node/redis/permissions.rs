@@ -11,10 +11,9 @@ use super::client::Command;
 use super::connect::account::Account;
 use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
-use super::{RedisNode, Server, scripts};
+use super::{RedisNode, Server, acl, scripts};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::LockName;
-use crate::protocol::words::clean;
 use crate::sync::together;
 
 impl RedisNode {
@@ -101,18 +100,21 @@ impl RedisNode {
 
     /// Names the ACL rules to add.
     fn lacks(&self, name: &LockName, missing: &[String]) -> NodeFault {
-        let keys = Keys::of(name);
-        let queue = format!("~{}", keys.queue().concat());
+        let queue = Keys::of(name).queue().concat();
         let beside = queue.strip_suffix("line").unwrap_or(&queue);
         let mut rules: Vec<String> = Vec::new();
         for rule in missing {
-            let rule = if rule.starts_with(beside) { format!("{beside}*") } else { rule.clone() };
+            let rule = match rule.strip_prefix('~') {
+                Some(key) if key.starts_with(beside) => format!("~{}*", acl::pattern_of(beside)),
+                Some(key) => format!("~{}", acl::pattern_of(key)),
+                None => rule.clone(),
+            };
             if !rules.contains(&rule) {
                 rules.push(rule);
             }
         }
-        let rules = clean(&rules.join(" "), 600);
-        let user = self.account().user();
+        let rules = rules.join(" ");
+        let user = self.account().shown_user();
         let message = format!(
             "user {user} lacks permissions to take and release this lock (NOPERM); add: ACL SETUSER {user} {rules}"
         );

@@ -123,7 +123,7 @@ impl Collecting {
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
         until: Option<Instant>,
     ) -> Result<Guards, Error> {
-        let span = tracing::debug_span!("acquire", semaphore = %self.slot.name);
+        let span = tracing::debug_span!("acquire", semaphore = %crate::events::Shown(&self.slot.name));
         let both = async {
             tokio::select! {
                 biased;

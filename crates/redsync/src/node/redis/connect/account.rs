@@ -37,6 +37,11 @@ impl Account {
         self.logged_in.get().or(self.user.as_ref()).map_or("default", String::as_str)
     }
 
+    /// The user for messages, as one word of `ACL SETUSER`.
+    pub(crate) fn shown_user(&self) -> Cow<'_, str> {
+        crate::node::redis::acl::word_of(self.user())
+    }
+
     /// True if the user is another than `default`. Such a user may lack permissions.
     pub(crate) fn names_a_user(&self) -> bool {
         self.user() != "default"

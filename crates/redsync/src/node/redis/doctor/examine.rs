@@ -193,7 +193,7 @@ impl RedisNode {
                 failing => Ok(failing),
             };
         }
-        let user = self.account().user();
+        let user = self.account().shown_user();
         let message = format!("user {user} lacks permissions to take and release locks");
         let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
         Ok(Some(finding.with_fix(format!("ACL SETUSER {user} {}", commands.join(" ")))))
@@ -247,7 +247,7 @@ impl RedisNode {
         for _ in 0..HARMFUL_SUBSCRIPTIONS {
             contact = if contact.is_err() { self.contact(&CLIENT, name).await } else { contact };
         }
-        let (contact, user) = (contact?, self.account().user());
+        let (contact, user) = (contact?, self.account().shown_user());
         let Some((kind, channel)) = contact.split_at_checked(1) else {
             let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
             let finding = Finding::new(Severity::Note, "no_subscription", message);

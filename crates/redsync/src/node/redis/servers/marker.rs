@@ -192,7 +192,7 @@ impl Marker {
 
     /// The fault if the user may not use the marker.
     fn denied(&self, account: &Account) -> NodeFault {
-        let (user, key, all) = (account.user(), &self.key, self.beside("*"));
+        let (user, key, all) = (account.shown_user(), &self.key, self.beside("*"));
         let message = format!(
             "user {user} may not use the key {key}, which shows failovers (NOPERM); add: ACL SETUSER {user} ~{all}"
         );
@@ -325,7 +325,7 @@ fn unguarded_by(error: &ErrorReply, account: &Account) -> NodeFault {
     let reason = clean(&account.blank(reason), 80);
     match reason.rsplit(' ').next().filter(|_| is_denial("", said) || said.contains("NOPERM")) {
         Some(command) => {
-            let (user, command) = (account.user(), command.to_ascii_lowercase());
+            let (user, command) = (account.shown_user(), command.to_ascii_lowercase());
             let reason = format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
             unguarded(&reason, Some(Remedy::Access))
         }

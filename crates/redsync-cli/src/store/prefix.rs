@@ -1,0 +1,41 @@
+//! The prefix of all keys: from `--prefix`, else from REDSYNC_PREFIX.
+//!
+//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user has set stays as it is. A second
+//! variable with the same value shows that redsync set the first.
+
+use std::env;
+
+use crate::cli::Global;
+use crate::text::variables;
+
+const VARIABLE: &str = "REDSYNC_PREFIX";
+const INHERITED: &str = "REDSYNC_INHERITED_PREFIX";
+
+/// Empty if there is none.
+pub(crate) fn of(given: &Global) -> String {
+    own(given).or_else(inherited).unwrap_or_default()
+}
+
+/// The prefix that the user has chosen for this very command.
+pub(crate) fn own(given: &Global) -> Option<String> {
+    given.prefix.clone().or_else(of_user)
+}
+
+/// The variables to set for the command of `run`.
+pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
+    match &given.prefix {
+        Some(prefix) if of_user().is_none() => {
+            [VARIABLE, INHERITED].map(|name| (name, Some(prefix.clone()))).into()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn of_user() -> Option<String> {
+    variables::read(VARIABLE).filter(|_| inherited().is_none())
+}
+
+/// Blanks and quotes count here, because they did in `--prefix`.
+fn inherited() -> Option<String> {
+    env::var(VARIABLE).ok().filter(|prefix| env::var(INHERITED).is_ok_and(|set| set == *prefix))
+}

@@ -1,0 +1,47 @@
+//! `--prefix` and `REDSYNC_PREFIX`, and keys that are no locks.
+
+use redsync_testkit::RedisServer;
+
+use crate::support::{Machine, finish};
+
+const REDSYNC: &str = env!("CARGO_BIN_EXE_redsync");
+
+#[test]
+fn a_lease_is_listed_extended_and_released_under_its_prefix() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let lease = machine.lock("--prefix p: --expiry 1m job");
+    let with = |prefix, words: &[&str]| finish(machine.command(words).env("REDSYNC_PREFIX", prefix));
+
+    assert!(server.get("p:job").is_some());
+    assert!(with("p:", &["ls"]).stdout.starts_with("job "));
+    assert_eq!(with("q:", &["ls"]).stdout, "");
+    let wrong = with("q:", &["unlock", &lease]);
+    assert!(wrong.code != Some(0) && wrong.stderr.contains("with the prefix \"q:\""), "{wrong}");
+    assert_eq!(with("p:", &["extend", &lease]).code, Some(0));
+    assert_eq!(with("q:", &["unlock", "--prefix", "p:", &lease]).code, Some(0));
+    assert_eq!(server.get("p:job"), None);
+}
+
+#[test]
+fn a_nested_command_inherits_the_innermost_prefix() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+
+    let inner = format!("{REDSYNC} run --prefix q: b -- {REDSYNC} lock --expiry 1m c; {REDSYNC} run a true");
+    let outcome = machine.run_sh("--prefix p: a", &inner);
+
+    assert!(server.get("q:c").is_some(), "{outcome}");
+    assert!(outcome.stderr.contains("would deadlock"), "{outcome}");
+}
+
+#[test]
+fn a_waiter_behind_other_data_says_so() {
+    let server = RedisServer::start();
+    server.command(&["SET", "p:orders", r#"{"id":42}"#]);
+
+    let outcome = Machine::with_nodes([&server]).run_sh("-q --prefix p: --wait 3s orders", "true");
+
+    assert_eq!(outcome.code, Some(75), "{outcome}");
+    assert!(outcome.stderr.contains("the key \"p:orders\" seems to be no lock"), "{outcome}");
+}

@@ -1,0 +1,223 @@
+//! A client's prefix, between the client and each of its nodes.
+//!
+//! Each request gets the prefix here, and each name that a node returns or pushes loses it here. The rest of the client, and its
+//! callers, only see names without it. So no name can get the prefix twice.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use super::{
+    Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listed, Listener, Look, Node,
+    NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
+};
+use crate::protocol::{InvalidOption, LockName, Pattern, Token};
+use crate::sync::Mutex;
+
+/// What all keys of a client begin with. It is not empty.
+#[derive(Clone, Debug)]
+pub(crate) struct Prefix(Arc<str>);
+
+impl Prefix {
+    /// Returns `None` for an empty text.
+    pub(crate) fn new(text: &str) -> Result<Option<Self>, InvalidOption> {
+        let (bytes, most) = (text.len(), LockName::MAX_BYTES / 2);
+        let reason = match LockName::RESERVED.iter().find(|part| text.contains(**part)) {
+            Some(part) => format!("it contains {part:?}, which no lock's name may contain"),
+            None if bytes > most => format!("it has {bytes} bytes; the most is {most}"),
+            None => return Ok((bytes > 0).then(|| Self(text.into()))),
+        };
+        Err(InvalidOption::new("prefix", reason))
+    }
+
+    /// The name under which nodes keep the lock `name`.
+    pub(crate) fn key_of(&self, name: &LockName) -> Result<LockName, InvalidOption> {
+        name.with_prefix(&self.0)
+    }
+
+    /// The pattern for the keys of the locks that match `pattern`, but for the locks of semaphores.
+    fn before(&self, pattern: &Pattern) -> Result<Pattern, InvalidOption> {
+        let escaped = self.escaped();
+        Pattern::new(format!("{escaped}{}", pattern.as_str()))
+            .or_else(|_| Pattern::new(format!("{escaped}*")))
+    }
+
+    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the prefix has one.
+    fn semaphores(&self) -> Result<Pattern, InvalidOption> {
+        let escaped = self.escaped();
+        Pattern::new(match LockName::new(&self.0)?.has_hash_tag() {
+            true => format!("{escaped}*:redsync:tagged:slot*"),
+            false => format!("{{{escaped}*}}:redsync:slot*"),
+        })
+    }
+
+    fn escaped(&self) -> String {
+        let escaped =
+            |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\').then_some('\\').into_iter().chain([c]);
+        self.0.chars().flat_map(escaped).collect()
+    }
+}
+
+/// The part of a node whose names begin with a prefix.
+pub(crate) struct Prefixed {
+    node: Arc<dyn Node>,
+    prefix: Prefix,
+    /// The node does not keep its listeners alive.
+    listeners: Mutex<Vec<Arc<dyn Listener>>>,
+}
+
+impl Prefixed {
+    pub(crate) fn new(node: Arc<dyn Node>, prefix: Prefix) -> Self {
+        Self { node, prefix, listeners: Mutex::default() }
+    }
+
+    fn key(&self, name: &LockName) -> Result<LockName, NodeFault> {
+        self.prefix.key_of(name).map_err(|invalid| refused(&invalid))
+    }
+
+    fn claim(&self, claim: &Claim) -> Result<Claim, NodeFault> {
+        Ok(Claim { name: self.key(&claim.name)?, ..claim.clone() })
+    }
+
+    fn place(&self, place: &Place) -> Result<Place, NodeFault> {
+        Ok(Place::new(self.claim(&place.claim)?, place.ticket, place.round))
+    }
+
+    /// Lists the plain locks first, and then those of semaphores.
+    async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
+        let (pass, from) = from.split_at_checked(1).unwrap_or((PLAIN, ""));
+        let pattern =
+            if pass == PLAIN { self.prefix.before(&search.pattern) } else { self.prefix.semaphores() };
+        let of_keys = Search { pattern: pattern.map_err(|invalid| refused(&invalid))?, ..search.clone() };
+        let Page { locks, next } = self.node.list(&of_keys, from).await?;
+        let own = |lock: Listed| {
+            let name = lock.name.without_prefix(&self.prefix.0)?;
+            search.pattern.matches(name.as_str()).then_some(Listed { name, ..lock })
+        };
+        let may_match_semaphores = search.pattern.as_str().starts_with(['{', '*', '?', '[', '\\']);
+        let next = match next {
+            Some(next) => Some(format!("{pass}{next}")),
+            None => (pass == PLAIN && may_match_semaphores).then(|| SEMAPHORES.to_owned()),
+        };
+        Ok(Page::new(locks.into_iter().filter_map(own).collect(), next))
+    }
+}
+
+impl Node for Prefixed {
+    fn identity(&self) -> Answer<'_, String> {
+        self.node.identity()
+    }
+
+    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
+        let Some(name) = name else { return self.node.connecting(None) };
+        let key = self.key(name).ok()?;
+        // The work borrows the key, so it has to begin again where the key lives.
+        drop(self.node.connecting(Some(&key))?);
+        Some(Box::pin(async move {
+            let Some(connecting) = self.node.connecting(Some(&key)) else { return Ok(()) };
+            connecting.await
+        }))
+    }
+
+    fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
+        Box::pin(async move { self.node.uptime(&self.key(name)?).await })
+    }
+
+    fn may_fail_over(&self) -> bool {
+        self.node.may_fail_over()
+    }
+
+    fn health_warnings(&self) -> Answer<'_, Vec<String>> {
+        self.node.health_warnings()
+    }
+
+    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
+        Box::pin(async move { self.node.acquire(&self.claim(claim)?).await })
+    }
+
+    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
+        Box::pin(async move { self.node.extend(&self.claim(claim)?, if_free).await })
+    }
+
+    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
+        Box::pin(async move {
+            let places = places.iter().map(|place| self.place(place)).collect::<Result<Vec<_>, _>>()?;
+            self.node.enter(client, &places).await
+        })
+    }
+
+    fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
+        Box::pin(async move { self.node.yield_lease(client, &self.place(place)?).await })
+    }
+
+    fn release<'a>(
+        &'a self,
+        name: &'a LockName,
+        token: &'a Token,
+        succession: Succession,
+    ) -> Answer<'a, Released> {
+        Box::pin(async move { self.node.release(&self.key(name)?, token, succession).await })
+    }
+
+    fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
+        Box::pin(async move { self.node.inspect(&self.key(name)?).await })
+    }
+
+    fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {
+        Box::pin(self.page(search, from))
+    }
+
+    fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
+        let listener: Arc<dyn Listener> = Arc::new(Unprefixed { listener, prefix: self.prefix.clone() });
+        self.node.listen(client, Arc::downgrade(&listener));
+        self.listeners.lock().push(listener);
+    }
+}
+
+impl fmt::Display for Prefixed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.node, f)
+    }
+}
+
+impl fmt::Debug for Prefixed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.node, f)
+    }
+}
+
+/// Passes a node's pushes on, with the names that the client knows.
+#[derive(Debug)]
+struct Unprefixed {
+    listener: Weak<dyn Listener>,
+    prefix: Prefix,
+}
+
+impl Listener for Unprefixed {
+    fn granted(&self, grant: Grant) {
+        if let Some((listener, name)) = self.listener.upgrade().zip(grant.name.without_prefix(&self.prefix.0))
+        {
+            listener.granted(Grant { name, ..grant });
+        }
+    }
+
+    fn freed(&self, name: LockName) {
+        if let Some((listener, name)) = self.listener.upgrade().zip(name.without_prefix(&self.prefix.0)) {
+            listener.freed(name);
+        }
+    }
+
+    fn interrupted(&self) {
+        if let Some(listener) = self.listener.upgrade() {
+            listener.interrupted();
+        }
+    }
+}
+
+/// It has a remedy, so that no caller tries again.
+fn refused(invalid: &InvalidOption) -> NodeFault {
+    NodeFault::refused("PREFIX", invalid.to_string()).with_remedy(Remedy::Node)
+}
+
+/// The first letter of a listing's cursor says which pass it belongs to.
+const PLAIN: &str = "p";
+const SEMAPHORES: &str = "s";
