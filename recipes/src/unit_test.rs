@@ -19,11 +19,13 @@ pub async fn withdraw(locks: &Redsync, balance: &AtomicU64, amount: u64) -> Resu
         balance.store(rest, SeqCst);
         true
     };
-    locks.mutex("account").wait(Duration::from_secs(1)).run(work).await
+    locks.mutex("lock:account").wait(Duration::from_secs(1)).run(work).await
 }
 
 #[cfg(test)]
 mod tests {
+    use redsync::node::MemoryNode;
+
     use super::*;
 
     #[tokio::test]
@@ -38,16 +40,29 @@ mod tests {
         Ok(())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_locked_account_keeps_its_balance() -> Result<(), Error> {
+        // The wait of a second takes no time.
         let locks = Redsync::connect(["memory:"]).await?;
         let balance = AtomicU64::new(100);
-        let _other_holder = locks.mutex("account").lock().await?;
+        let _other_holder = locks.mutex("lock:account").lock().await?;
 
         let refused = withdraw(&locks, &balance, 70).await;
 
         assert!(matches!(refused, Err(Error::Taken { .. })), "{refused:?}");
         assert_eq!(balance.load(SeqCst), 100);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn an_outage_is_not_a_taken_lock() -> Result<(), Error> {
+        let node = MemoryNode::new();
+        let locks = Redsync::new(node.clone())?;
+        node.set_down(true);
+
+        let refused = withdraw(&locks, &AtomicU64::new(100), 70).await;
+
+        assert!(matches!(refused, Err(Error::NoQuorum { .. })), "{refused:?}");
         Ok(())
     }
 }

@@ -92,7 +92,7 @@ impl Shop {
                 format!("host={} user=postgres application_name={number}", postgres.dir().display());
             Instance::start(
                 Command::new(env!("CARGO_BIN_EXE_orders"))
-                    .env("REDIS_URL", format!("{}?protocol=resp3", redis.url()))
+                    .env("REDIS_URL", redis.url())
                     .env("DATABASE_URL", database)
                     .env("EXPIRY_SECONDS", expiry.as_secs().to_string())
                     .env("LISTEN", "127.0.0.1:0"),
@@ -121,7 +121,7 @@ impl Shop {
     /// Sends SIGTERM to the leader in mid-charge, and returns the time until the next leader starts.
     fn hand_over(&mut self) -> Duration {
         wait_until("one instance leads and the other waits", DEADLINE, || {
-            self.redis.waiting("orders:leader") > 0 && self.leader().is_some()
+            self.redis.waiting("lock:orders:leader") > 0 && self.leader().is_some()
         });
         let leader = self.leader().unwrap();
         self.hold_charge(leader);

@@ -151,11 +151,8 @@ pub(crate) const FILES: Table = &[
     ),
 ];
 
-pub(crate) const SEE_ALSO: &str = concat!(
-    "flock(1), sh(1), redis-server(1), and ",
-    env!("CARGO_PKG_REPOSITORY"),
-    " for the library and the guarantees. Its docs/ has troubleshooting.md, servers.md, monitoring.md, command.md and any-language.md."
-);
+pub(crate) const SEE_ALSO: &str = "flock(1), sh(1), redis-server(1), and the manual in docs/ of redsync's source: troubleshooting.md, servers.md, \
+                                   monitoring.md, command.md and any-language.md.";
 
 /// The syntax of the options that take a DUR.
 pub(crate) const DURATIONS: &str =

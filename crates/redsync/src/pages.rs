@@ -13,3 +13,9 @@ mod coming_from_rslock {}
 
 #[doc = include_str!("../../../docs/leader-election.md")]
 mod leader_election {}
+
+#[doc = include_str!("../../../docs/library.md")]
+mod library {}
+
+#[doc = include_str!("../../../docs/coming-from-go.md")]
+mod coming_from_go {}

@@ -12,8 +12,6 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use redis::aio::{ConnectionManager, ConnectionManagerConfig};
-use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
 use redsync::{Fence, LockOptions, Redsync};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,14 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let prometheus = PrometheusBuilder::new().install_recorder()?;
     tokio::spawn(drain_histograms(prometheus.clone()));
 
-    // The program's own connection. With pushes, a waiter learns of its turn at once. They need `?protocol=resp3`.
-    let pushes = RedisRsPushes::default();
-    let config = ConnectionManagerConfig::new()
-        .set_push_sender(pushes.sender())
-        .set_max_delay(Duration::from_millis(500));
-    let redis =
-        ConnectionManager::new_with_config(redis::Client::open(setting("REDIS_URL")?)?, config).await?;
-    let locks = Redsync::new([RedisNode::with_client(RedisRs::new("redis", redis).with_pushes(&pushes))])?;
+    let locks = Redsync::connect([setting("REDIS_URL")?]).await?;
 
     let (database, connection) = tokio_postgres::connect(&setting("DATABASE_URL")?, NoTls).await?;
     let connection = tokio::spawn(connection);
@@ -92,7 +83,7 @@ impl Service {
     /// Returns true if the order is paid, and false if this request has charged nothing and never will.
     async fn charge_once(&self, order: i64, request: &str) -> Result<bool, tokio_postgres::Error> {
         let mutex =
-            self.locks.mutex(format!("orders:{order}")).expiry(self.expiry).wait(Duration::from_secs(10));
+            self.locks.mutex(format!("lock:orders:{order}")).expiry(self.expiry).wait(Duration::from_secs(10));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
         let mut granted = None;
@@ -134,7 +125,7 @@ impl Service {
     async fn lead(self: Arc<Self>) -> Result<(), redsync::Error> {
         // No fence protects this work, and a restarted server may have forgotten the leader.
         let options = LockOptions::new().expiry(self.expiry).restart_guard(true);
-        let election = self.locks.election("orders:leader").with(options);
+        let election = self.locks.election("lock:orders:leader").with(options);
         let work = election.lead(|leadership| async move {
             println!("leads in term {}", leadership.term());
             // Stands for what only one instance may do, such as sending the charges to the bank.

@@ -14,7 +14,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let locks =
         Redsync::connect([env::var("REDIS_URL").map_err(|error| format!("REDIS_URL: {error}"))?]).await?;
     // A server that has just started cannot say whether the job has run. A second report does no harm.
-    let report = locks.once("report", Duration::from_secs(3_600)).run_if_unknown(true);
+    let report = locks.once("lock:report", Duration::from_secs(3_600)).run_if_unknown(true);
 
     let schedule = env::var("SCHEDULE").unwrap_or_else(|_| "0 0 * * * *".into());
     let job = Job::new_async(schedule, move |_, _| {
