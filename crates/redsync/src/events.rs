@@ -138,7 +138,7 @@ pub(crate) fn adopted(lock: &LockName, remaining: impl Fn() -> Duration, result:
             tracing::debug!(lock = %Shown(lock), outcome = "adopted", remaining_ms = remaining_ms(), "lock adopted");
         }
         Err(error) => {
-            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not adopted")
+            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not adopted");
         }
     }
 }
@@ -148,7 +148,7 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
     match result {
         Ok(_) => tracing::debug!(lock = %Shown(lock), outcome = "released", "lock released"),
         Err(error) => {
-            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not released")
+            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not released");
         }
     }
 }

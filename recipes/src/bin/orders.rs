@@ -82,8 +82,11 @@ struct Service {
 impl Service {
     /// Returns true if the order is paid, and false if this request has charged nothing and never will.
     async fn charge_once(&self, order: i64, request: &str) -> Result<bool, tokio_postgres::Error> {
-        let mutex =
-            self.locks.mutex(format!("lock:orders:{order}")).expiry(self.expiry).wait(Duration::from_secs(10));
+        let mutex = self
+            .locks
+            .mutex(format!("lock:orders:{order}"))
+            .expiry(self.expiry)
+            .wait(Duration::from_secs(10));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
         let mut granted = None;
