@@ -12,13 +12,10 @@ pub(crate) fn notice() {
     if known >> 32 == pid {
         return;
     }
-    let mut forks = 0;
-    if known != 0 {
-        // Without the system's generator, the process id still tells this process from its siblings.
-        let salt = rand::rng().reseed().map_or(pid, |()| rand::random());
-        SALT.store(salt, Ordering::Relaxed);
-        forks = u64::from(known as u32) + 1;
-    }
+    // Also at the first look: a parent without a client may have used the generator. Without the system's generator, the process id
+    // still tells this process from its siblings.
+    SALT.store(rand::rng().reseed().map_or(pid, |()| rand::random()), Ordering::Relaxed);
+    let forks = if known == 0 { 0 } else { u64::from(known as u32) + 1 };
     _ = PROCESS.compare_exchange(known, (pid << 32) | forks, Ordering::AcqRel, Ordering::Acquire);
 }
 

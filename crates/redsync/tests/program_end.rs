@@ -134,3 +134,26 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
         assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     }
 }
+
+#[test]
+fn blocking_work_keeps_its_lock_while_its_runtime_ends() {
+    let server = redsync_testkit::RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (began, has_begun) = std::sync::mpsc::channel();
+    let (tell, told) = std::sync::mpsc::channel();
+    let redsync = runtime.block_on(redsync::Redsync::connect([server.url()])).unwrap();
+    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25);
+    runtime.spawn(async move {
+        let work = move |lost: &redsync::LostSignal| {
+            began.send(()).unwrap();
+            std::thread::sleep(Duration::from_secs(5));
+            tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
+        };
+        mutex.run_blocking(work).await
+    });
+    has_begun.recv().unwrap();
+
+    drop(runtime);
+
+    assert_eq!(told.recv().unwrap(), Ok(()));
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use super::driver::{Driver, Work};
+use super::rescue::{ThreadAtWork, spare_runtime};
 use super::tasks::{Running, TaskCount};
 use crate::clock::Clock;
 use crate::protocol::Instant;
@@ -218,8 +219,9 @@ impl<K: Kept> Work for Arc<Shared<K>> {
         if left.is_empty() {
             return;
         }
-        match former {
-            // That runtime may run again.
+        let spare = || ThreadAtWork::is_any().then(spare_runtime)?.cloned();
+        match former.or_else(spare) {
+            // The former runtime may run again.
             Some(former) => _ = self.driver.start(Self::clone(self), &former),
             None => tracing::warn!(
                 guards = left.len(),

@@ -12,6 +12,7 @@ mod waiters;
 
 pub(crate) use self::keeper::{Deadline, Due, KEEPER_PATIENCE, Keeper, Kept, Untold};
 pub(crate) use self::leaving::Leaving;
+pub(crate) use self::rescue::ThreadAtWork;
 pub(crate) use self::rescue::{Cover, Progress};
 pub(crate) use self::tasks::TaskTracker;
 pub(crate) use self::tickets::Tickets;

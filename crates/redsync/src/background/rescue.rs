@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, PoisonError, Weak, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -185,7 +185,7 @@ impl Drop for Progress {
 
 /// Starts at the first call. It never ends, because a program that goes on may use the connections that were made in it. `None` if
 /// the system gives no thread or no descriptors.
-fn spare_runtime() -> Option<&'static Handle> {
+pub(super) fn spare_runtime() -> Option<&'static Handle> {
     static SPARE: PerProcess<Option<Handle>> = PerProcess::new();
     let start = || {
         let (started, handle) = mpsc::channel();
@@ -209,3 +209,25 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3);
 
 /// Ends a rescue whose own deadlines never come, because the clock of a test has stopped.
 const LONGEST_RESCUE: Duration = Duration::from_secs(30);
+
+/// Work on a thread that holds a lock. A runtime that ends waits for such threads, so their guards must be renewed elsewhere.
+pub(crate) struct ThreadAtWork(());
+
+static THREADS_AT_WORK: AtomicUsize = AtomicUsize::new(0);
+
+impl ThreadAtWork {
+    pub(crate) fn begin() -> Self {
+        THREADS_AT_WORK.fetch_add(1, Ordering::SeqCst);
+        Self(())
+    }
+
+    pub(super) fn is_any() -> bool {
+        THREADS_AT_WORK.load(Ordering::SeqCst) > 0
+    }
+}
+
+impl Drop for ThreadAtWork {
+    fn drop(&mut self) {
+        THREADS_AT_WORK.fetch_sub(1, Ordering::SeqCst);
+    }
+}

@@ -4,6 +4,7 @@
 
 use std::panic::resume_unwind;
 
+use crate::background::ThreadAtWork;
 use crate::error::{Error, Lost};
 
 /// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic of `work` goes on in the caller.
@@ -13,7 +14,11 @@ pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
     held: H,
     work: impl FnOnce(&H) -> Result<T, Lost> + Send + 'static,
 ) -> Result<(H, T), Error> {
-    let thread = tokio::task::spawn_blocking(move || work(&held).map(|output| (held, output)));
+    let at_work = ThreadAtWork::begin();
+    let thread = tokio::task::spawn_blocking(move || {
+        let _at_work = at_work;
+        work(&held).map(|output| (held, output))
+    });
     match thread.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => Ok(done?),
         Err(Ok(panic)) => resume_unwind(panic),

@@ -58,12 +58,6 @@ fn memory(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl
 
 #[cfg(feature = "sqlite")]
 fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    // SQLite remembers the file locks of its process. A forked process inherits that memory, but not the locks.
-    static OPENED_BY: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
-    if *OPENED_BY.get_or_init(std::process::id) != std::process::id() {
-        let reason = "this process was forked from one that uses SQLite; fork before making the first client";
-        return Err(InvalidUrl::new(url, reason));
-    }
     Ok(Arc::new(super::SqliteNode::open(url)?))
 }
 
