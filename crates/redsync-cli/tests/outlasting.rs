@@ -338,7 +338,7 @@ fn the_command_of_an_inner_redsync_gets_one_sigterm() {
 #[test]
 fn a_clean_up_gets_no_sigterm_if_redsync_is_killed_after_it_has_forwarded_one() {
     let machine = Machine::new();
-    let script = "trap 'trap : TERM; (sleep 0.3; echo > old; exec sleep 1); echo $? > code; exit' TERM; echo > up; sleep 60 & wait";
+    let script = "trap 'trap : TERM; (sleep 0.3; echo > old; sleep 1; echo $? > code); exit' TERM; echo > up; sleep 60 & wait";
     let running = machine.start_sh("-q job", script);
     machine.wait_for_file("up");
     running.signal(Signal::TERM);

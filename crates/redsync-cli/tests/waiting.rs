@@ -236,7 +236,7 @@ fn a_long_wait_writes_a_log_line() {
     let json = machine.start(["run", "--json", "backup", "--", "true"]);
     wait_until("the last of them has said something", SOON, || json.stderr().contains('\n'));
     wait_until("all have said something", SOON, || {
-        [&waiters[0], &waiters[2]].iter().all(|waiter| waiter.stderr().contains('\n'))
+        [&waiters[0], &waiters[2]].iter().all(|waiter| waiter.stderr().contains("still waiting"))
     });
     let plain = waiters[0].stderr();
     let (begin, end) = ("redsync: still waiting for lock \"backup\" after 5", " s left)\n");

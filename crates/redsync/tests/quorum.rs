@@ -212,7 +212,7 @@ async fn a_lock_with_one_of_two_nodes_blocked_is_taken_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_rivals_with_one_of_two_nodes_each_both_release() {
+async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     let servers = servers(2);
     let (first, second) = (&servers[0], &servers[1]);
     let both = Arc::new(Barrier::new(2));
@@ -224,7 +224,9 @@ async fn two_rivals_with_one_of_two_nodes_each_both_release() {
 
     let (took, (ann, bob)) = timed(async { tokio::join!(ann.try_lock(), bob.try_lock()) }).await;
 
-    assert!(ann.unwrap().is_none() && bob.unwrap().is_none());
+    let winners: Vec<_> = [ann.unwrap(), bob.unwrap()].into_iter().flatten().collect();
+    assert_eq!(winners.len(), 1);
+    drop(winners);
     assert!(took < Duration::from_secs(2), "{took:?}");
     wait_until("both clients have released their leases", DEADLINE, || keys_on(&servers).is_empty());
 }
@@ -252,13 +254,18 @@ fn direct(server: &RedisServer) -> Arc<dyn Node> {
     Arc::new(RedisNode::open(&server.url()).unwrap())
 }
 
-/// Returns a node on which the rival asks first. It answers once the rival has been refused on its other node.
+/// Returns a node on which the rival asks first. It gives its first answer once the rival has been refused on its other node.
 fn after_the_rival(server: &RedisServer, both_are_refused: &Arc<Barrier>) -> Arc<dyn Node> {
     let node = Scripted::around(RedisNode::open(&server.url()).unwrap(), SystemClock);
     let shared = (Arc::clone(&node.direct), Arc::clone(both_are_refused));
+    let has_answered = std::sync::atomic::AtomicBool::new(false);
     node.on(&[Kind::Acquire], move |request, apply| {
         let ((direct, both_are_refused), name) = (shared.clone(), request.name.clone());
+        let is_first = !has_answered.swap(true, std::sync::atomic::Ordering::SeqCst);
         async move {
+            if !is_first {
+                return apply.await.map(drop);
+            }
             while direct.inspect(&name).await?.holder.is_none() {}
             apply.await?;
             // Neither client may release before both have been refused.
