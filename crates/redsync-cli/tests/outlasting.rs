@@ -328,6 +328,7 @@ fn the_command_of_an_inner_redsync_gets_one_sigterm() {
         |name: &str| assert!(machine.shell(&format!("kill -{name} {inner}")).status().unwrap().success());
     signal("STOP");
     running.signal(Signal::TERM);
+    // No event marks that a signal has not come.
     thread::sleep(Duration::from_millis(300));
     let early = machine.read("log");
     signal("CONT");
