@@ -1,11 +1,15 @@
 //! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a program would exit then.
 
 use std::future::pending;
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
+use crate::support::timing::{RENEWED, await_renewals};
 use crate::support::{connect, connect_to};
-use redsync::Redsync;
+use redsync::node::MemoryNode;
+use redsync::{LostSignal, Redsync};
 use redsync_testkit::{RedisServer, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -135,40 +139,75 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
     }
 }
 
+/// Starts work on a thread of `runtime` that outlasts its first lease. The result says whether it kept its lock.
+fn start_blocking_work(runtime: &Runtime, redsync: &Redsync) -> mpsc::Receiver<Result<(), String>> {
+    let ((began, has_begun), (tell, told)) = (mpsc::channel(), mpsc::channel());
+    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25);
+    let work = move |lost: &LostSignal| {
+        began.send(()).unwrap();
+        thread::sleep(Duration::from_secs(5));
+        tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
+    };
+    runtime.spawn(async move { mutex.run_blocking(work).await });
+    has_begun.recv().unwrap();
+    told
+}
+
 #[test]
 fn blocking_work_keeps_its_lock_while_its_runtime_ends() {
-    let server = redsync_testkit::RedisServer::start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (began, has_begun) = std::sync::mpsc::channel();
-    let (tell, told) = std::sync::mpsc::channel();
-    let redsync = runtime.block_on(redsync::Redsync::connect([server.url()])).unwrap();
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25);
-    runtime.spawn(async move {
-        let work = move |lost: &redsync::LostSignal| {
-            began.send(()).unwrap();
-            std::thread::sleep(Duration::from_secs(5));
-            tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
-        };
-        mutex.run_blocking(work).await
-    });
-    has_begun.recv().unwrap();
+    let (server, runtime) = (RedisServer::start(), Runtime::new().unwrap());
+    let kept = start_blocking_work(&runtime, &runtime.block_on(connect_to(&server)));
 
     drop(runtime);
 
-    assert_eq!(told.recv().unwrap(), Ok(()));
+    assert_eq!(kept.recv().unwrap(), Ok(()));
+}
+
+#[test]
+fn blocking_work_keeps_its_lock_while_its_runtime_ends_and_an_earlier_one_is_stalled() {
+    let (redsync, [stalled, ending]) = (Redsync::new(MemoryNode::new()).unwrap(), runtimes());
+    let _first = stalled.block_on(async {
+        let guard = redsync.mutex("first").expiry(Duration::from_secs(3)).lock().await.unwrap();
+        // Long enough for the renewal task to start in this runtime.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        guard
+    });
+    let second = ending.block_on(redsync.mutex("second").expiry(RENEWED).lock()).unwrap();
+    ending.spawn(second.lost());
+    // The second runtime has taken over.
+    await_renewals(&second);
+    let kept = start_blocking_work(&ending, &redsync);
+
+    drop(ending);
+
+    assert_eq!(kept.recv().unwrap(), Ok(()));
+}
+
+#[test]
+fn blocking_work_keeps_no_guard_of_another_client_while_their_runtime_ends() {
+    let runtime = Runtime::new().unwrap();
+    let [working, other] = [(); 2].map(|()| Redsync::new(MemoryNode::new()).unwrap());
+    let forgotten = runtime.block_on(other.mutex("name").expiry(RENEWED).lock()).unwrap();
+    await_renewals(&forgotten);
+    let kept = start_blocking_work(&runtime, &working);
+
+    // Waits for the work.
+    drop(runtime);
+
+    assert_eq!((kept.recv().unwrap(), forgotten.is_valid()), (Ok(()), false));
 }
 
 #[test]
 fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (began, has_begun) = std::sync::mpsc::channel();
-    let (tell, told) = std::sync::mpsc::channel();
-    let redsync = redsync::Redsync::new(redsync::node::MemoryNode::new()).unwrap();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let (began, has_begun) = mpsc::channel();
+    let (tell, told) = mpsc::channel();
+    let redsync = Redsync::new(MemoryNode::new()).unwrap();
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(3));
-    let work = move |lost: &redsync::LostSignal| {
+    let work = move |lost: &LostSignal| {
         began.send(()).unwrap();
         // Outlasts the first lease.
-        std::thread::sleep(Duration::from_secs(4));
+        thread::sleep(Duration::from_secs(4));
         tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
     };
     {

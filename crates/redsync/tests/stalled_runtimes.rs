@@ -170,6 +170,22 @@ fn run_takes_over_renewal_from_a_stalled_runtime() {
 }
 
 #[test]
+fn run_blocking_takes_over_renewal_from_a_stalled_runtime() {
+    let (stalled, healthy) = (current_thread(), multi_thread(1));
+    let redsync = in_memory();
+    let _first = stalled.block_on(async {
+        let guard = redsync.mutex("first").expiry(MINUTE).lock().await.unwrap();
+        // Long enough for the renewal task to start in this runtime.
+        sleep(20 * MILLIS).await;
+        guard
+    });
+    // The work outlasts the first lease.
+    let work = |_: &_| thread::sleep(RENEWED + SECOND / 2);
+
+    healthy.block_on(redsync.mutex("name").expiry(RENEWED).run_blocking(work)).unwrap();
+}
+
+#[test]
 fn a_guard_is_renewed_although_the_runtime_of_earlier_guards_stands_still() {
     let (stalled, healthy) = (current_thread(), multi_thread(1));
     let redsync = in_memory();

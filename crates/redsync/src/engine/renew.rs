@@ -200,10 +200,9 @@ impl Job for Arc<Shared> {
         if guards.is_empty() {
             return;
         }
-        match previous.or_else(|| self.spare_runtime().cloned()) {
-            // A runtime that stalled earlier may run again. The spare one serves guards that blocking threads
-            // still hold.
-            Some(previous) => _ = self.scheduler.start(Self::clone(self), &previous),
+        // The spare runtime comes first: a runtime that stalled earlier may run again, but need not.
+        match self.spare_runtime().or(previous.as_ref()) {
+            Some(runtime) => _ = self.scheduler.start(Self::clone(self), runtime),
             None => tracing::warn!(
                 guards = guards.len(),
                 "the runtime that renewed guards has ended; they are renewed again when redsync is next used in another",

@@ -256,7 +256,8 @@ impl<F> Guard<F> {
         F: MaybeFence,
     {
         self.move_to_thread();
-        on_thread(self, |guard| guard.run_here(work)).await
+        let lost = self.lost();
+        on_thread(self, lost, |guard| guard.run_here(work)).await
     }
 
     pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(

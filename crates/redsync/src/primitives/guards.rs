@@ -130,7 +130,8 @@ impl<F> Guards<F> {
         F: MaybeFence,
     {
         self.iter().for_each(Guard::move_to_thread);
-        let (guards, output) = on_thread(self, |guards| guards.run_here(work)).await?;
+        let lost = self.lost();
+        let (guards, output) = on_thread(self, lost, |guards| guards.run_here(work)).await?;
         _ = guards.unlock().await.inspect_err(events::done_unreleased);
         Ok(output)
     }
