@@ -113,6 +113,7 @@ impl Redsync {
         Builder {
             nodes: Vec::new(),
             clock: None,
+            has_own_runtime: false,
             owner: None,
             prefix: String::new(),
             restart_guard: None,
@@ -265,6 +266,8 @@ impl fmt::Debug for Redsync {
 pub struct Builder {
     nodes: Vec<NodeSource>,
     clock: Option<Arc<dyn Clock>>,
+    /// True if the client works in another runtime than the caller's, whose paused time then does not matter.
+    has_own_runtime: bool,
     owner: Option<String>,
     prefix: String,
     restart_guard: Option<bool>,
@@ -413,10 +416,9 @@ impl Builder {
         Ok(redsync)
     }
 
-    /// Makes the system clock the default even if the caller's runtime has paused time, because another runtime does the work.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_another_runtime(mut self) -> Self {
-        self.clock.get_or_insert_with(|| Arc::new(SystemClock));
+        self.has_own_runtime = true;
         self
     }
 
@@ -428,12 +430,11 @@ impl Builder {
     /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label or prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
-        let clock: Arc<dyn Clock> = match self.clock {
-            Some(clock) => clock,
-            None => match follow_paused_time(&self.nodes) {
-                Some(paused) => Arc::new(paused),
-                None => Arc::new(SystemClock),
-            },
+        let paused = paused_clock(&self.nodes, self.clock.is_none() && !self.has_own_runtime);
+        let clock: Arc<dyn Clock> = match (self.clock, paused) {
+            (Some(clock), _) => clock,
+            (None, Some(paused)) => Arc::new(paused),
+            (None, None) => Arc::new(SystemClock),
         };
         let prefix = Prefix::new(&self.prefix)?;
         let mut nodes: Vec<Arc<dyn Node>> = Vec::with_capacity(self.nodes.len());
@@ -497,22 +498,26 @@ impl Builder {
     }
 }
 
-/// If tokio's time is paused and all nodes are private in-memory stores, sets tokio's clock on them and returns it. A server, or
-/// a named store that other tests may share, would disagree with the client about the time.
-fn follow_paused_time(nodes: &[NodeSource]) -> Option<TokioClock> {
-    let mut clocks = Vec::new();
+/// Returns tokio's clock if the client must follow paused time. That needs private in-memory nodes: a server, or a named store
+/// that other tests may share, would disagree with the client about the time.
+///
+/// The first client of a node decides for all later ones, because clients on different clocks could both hold a lock. It
+/// chooses paused time if it `may_pause` and the time of the caller's runtime is paused.
+fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
+    let (mut choices, mut are_private) = (Vec::new(), true);
     for source in nodes {
         match source {
-            NodeSource::Url(url) if url == "memory:" => {}
-            NodeSource::Url(_) => return None,
-            NodeSource::Node(node) => clocks.push(node.paused_clock()?),
+            NodeSource::Url(url) => are_private &= url == "memory:",
+            NodeSource::Node(node) => match node.paused_clock() {
+                Some(choice) => choices.push(choice),
+                None => are_private = false,
+            },
         }
     }
-    if !TokioClock::is_paused() {
-        return None;
-    }
-    // A second client of these nodes takes the clock of the first.
-    let clock = clocks.iter().find_map(|clock| clock.get()).cloned().unwrap_or_default();
-    clocks.iter().for_each(|of_node| _ = of_node.set(clock.clone()));
-    Some(clock)
+    let clock = match choices.iter().find_map(|choice| choice.get()) {
+        Some(chosen) => chosen.clone(),
+        None => (are_private && may_pause && TokioClock::is_paused()).then(TokioClock::new),
+    };
+    choices.iter().for_each(|choice| _ = choice.set(clock.clone()));
+    clock.filter(|_| are_private)
 }

@@ -40,6 +40,29 @@ async fn two_clients_of_a_memory_node_share_the_paused_time() {
     assert!(mutex.try_lock().await.unwrap().is_some());
 }
 
+#[tokio::test]
+async fn a_memory_node_keeps_the_real_time_of_a_client_that_was_built_before_the_pause() {
+    let (node, redsync) = with_node();
+    let first = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    tokio::time::pause();
+    let mutex = Redsync::new(node).unwrap().mutex("name");
+
+    sleep(2 * HOUR).await;
+
+    assert!(first.is_valid() && mutex.try_lock().await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocking_client_follows_the_paused_time_of_its_memory_node() {
+    let (node, redsync) = with_node();
+    let blocking = redsync::blocking::Redsync::build(Redsync::builder().nodes(node)).unwrap();
+    let first = blocking.mutex("name").expiry(HOUR).renew(false).lock().unwrap();
+
+    sleep(2 * HOUR).await;
+
+    assert!(!first.is_valid() && redsync.mutex("name").try_lock().await.unwrap().is_some());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_memory_that_others_may_share_keeps_the_real_time() {
     let redsync = Redsync::connect(["memory:paused"]).await.unwrap();

@@ -11,7 +11,7 @@ use crate::protocol::Instant;
 /// The clock of a tokio runtime, for tests with paused time, such as `#[tokio::test(start_paused = true)]`.
 ///
 /// A client on the URL `memory:` or on [`MemoryNode::new`](crate::node::MemoryNode::new) uses this clock automatically
-/// if it is built while time is paused. Pass it to [`Builder::clock`](crate::Builder::clock) and
+/// if it is the node's first client and is built while time is paused. Later clients use the clock of the first. Pass it to [`Builder::clock`](crate::Builder::clock) and
 /// [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock) if the test wraps its nodes, or pauses time later.
 ///
 /// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count the time that the machine is

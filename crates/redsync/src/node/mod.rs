@@ -199,9 +199,9 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// If the node notices that a listener is gone, its waiters count as dead. A server notices this when the connection closes.
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
 
-    /// The cell through which a client with tokio's paused time gives this node the same clock. Only a [`MemoryNode`] has one.
+    /// The cell in which this node's first client records whether both follow tokio's paused time. Only a [`MemoryNode`] has one.
     #[doc(hidden)]
-    fn paused_clock(&self) -> Option<&std::sync::OnceLock<crate::clock::TokioClock>> {
+    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
         None
     }
 }
