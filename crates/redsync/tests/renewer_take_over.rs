@@ -31,22 +31,22 @@ fn in_memory() -> Redsync {
 }
 
 #[test]
-fn a_replaced_keeper_does_not_consume_the_notifications_of_its_successor() {
+fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
     let redsync = in_memory();
     let (stalled, healthy) = (current_thread(), multi_thread(2));
     let first = redsync.mutex("first").expiry(300 * MILLIS).timeout_factor(0.5).renew(false);
     let _first = stalled.block_on(async {
         let guard = first.lock().await.unwrap();
-        // Long enough for the keeper to start in this runtime.
+        // Long enough for the renewer to start in this runtime.
         sleep(20 * MILLIS).await;
         guard
     });
-    // The keeper's first deadline passes while its runtime is stalled.
+    // The renewer's first deadline passes while its runtime is stalled.
     thread::sleep(450 * MILLIS);
 
     let (_long, short) = healthy.block_on(async {
         let long = redsync.mutex("long").expiry(Duration::from_secs(60)).lock().await.unwrap();
-        // Long enough for the new keeper to start and to sleep until the renewal of the long lock.
+        // Long enough for the new renewer to start and to sleep until the renewal of the long lock.
         sleep(100 * MILLIS).await;
         (long, redsync.mutex("short").expiry(RENEWED).timeout_factor(0.5).lock().await.unwrap())
     });
@@ -92,7 +92,7 @@ fn a_busy_runtime_still_renews_its_guards() {
                     while Instant::now() < end {
                         let mutex = redsync.mutex(format!("busy:{caller}"));
                         let guard = mutex.lock().await.unwrap();
-                        // Each caller blocks the only thread for 10 ms, so a new keeper waits 100 ms for
+                        // Each caller blocks the only thread for 10 ms, so a new renewer waits 100 ms for
                         // its turn.
                         thread::sleep(10 * MILLIS);
                         guard.unlock().await.unwrap();
