@@ -56,7 +56,7 @@ fn redsync_reaps_orphans_without_proc() {
     let running = Running::start(&mut machine.shell(script));
     machine.wait_for_file("pid");
     let first = first_of(&running).as_raw_nonzero();
-    // One child: the command. Without /proc, redsync starts no watcher.
+    // One child: the command. Without /proc, redsync starts no watchdog.
     wait_until("the orphans are reaped", SOON, || {
         let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children")).unwrap();
         children.split_whitespace().count() == 1

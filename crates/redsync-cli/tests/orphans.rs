@@ -1,4 +1,4 @@
-//! After redsync's death, the kernel sends SIGTERM to its command, and the watcher ends the remaining
+//! After redsync's death, the kernel sends SIGTERM to its command, and the watchdog ends the remaining
 //! processes before the lock expires.
 
 use std::fs;
@@ -37,7 +37,7 @@ fn a_command_that_calls_exec_still_gets_sigterm_from_the_kernel() {
 }
 
 #[test]
-fn the_watcher_sends_sigterm_to_the_commands_children() {
+fn the_watchdog_sends_sigterm_to_the_commands_children() {
     let machine = Machine::new();
     let script =
         "(trap 'echo told > told; exit 0' TERM; echo ready > ready; while :; do sleep 0.02; done) & wait";
@@ -49,7 +49,7 @@ fn the_watcher_sends_sigterm_to_the_commands_children() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_watcher_sends_the_command_no_second_sigterm() {
+fn the_watchdog_sends_the_command_no_second_sigterm() {
     let machine = Machine::new();
     let script = "trap 'echo TERM >> signals' TERM; trap 'echo WINCH >> signals' WINCH; (trap '' TERM; exec sleep 60) & \
                   (trap 'echo told > follower; exit' TERM; sleep 0.2; echo $$ > pid; sleep 60 & wait) & while :; do wait; done";
@@ -65,7 +65,7 @@ fn the_watcher_sends_the_command_no_second_sigterm() {
     };
     // The watchdog notices redsync's death only when this pipe closes. So the kernel's signals come first:
     // it may send more than one, if a thread of the dying redsync inherits the command.
-    let pipe = fs::File::options().write(true).open(format!("/proc/{}/fd/0", watcher_of(&running))).unwrap();
+    let pipe = fs::File::options().write(true).open(format!("/proc/{}/fd/0", watchdog_of(&running))).unwrap();
     kill_outright(running);
     let from_kernel = count_sigterms();
 
@@ -79,7 +79,7 @@ fn the_watcher_sends_the_command_no_second_sigterm() {
 }
 
 #[test]
-fn the_watcher_kills_stubborn_processes_before_another_client_holds() {
+fn the_watchdog_kills_stubborn_processes_before_another_client_holds() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "trap '' TERM; sleep 60 & echo $! > grandchild; echo $$ > pid; while :; do sleep 0.02; done";
@@ -142,7 +142,7 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     std::thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }
 
-/// strace makes the search of all processes outlast the lock. Only the watcher searches so, after redsync's death.
+/// strace makes the search of all processes outlast the lock. Only the watchdog searches so, after redsync's death.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: strace")]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
@@ -175,7 +175,7 @@ fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
 }
 
 #[test]
-fn the_watcher_ends_stopped_processes() {
+fn the_watchdog_ends_stopped_processes() {
     let machine = Machine::new();
     let running =
         machine.start_sh("--expiry 1s backup", "sleep 60 & echo $! > grandchild; echo $$ > pid; wait");
@@ -189,7 +189,7 @@ fn the_watcher_ends_stopped_processes() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a subreaper")]
-fn the_watcher_ends_an_orphan_in_another_session() {
+fn the_watchdog_ends_an_orphan_in_another_session() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script =
@@ -202,7 +202,7 @@ fn the_watcher_ends_an_orphan_in_another_session() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a subreaper")]
-fn the_watcher_ends_an_orphan_without_environment_that_it_saw_at_a_renewal() {
+fn the_watchdog_ends_an_orphan_without_environment_that_it_saw_at_a_renewal() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "(setsid env -i sh -c 'echo $$ > outside; exec sleep 60' &); exec sleep 60";
@@ -213,22 +213,24 @@ fn the_watcher_ends_an_orphan_without_environment_that_it_saw_at_a_renewal() {
         wait_until("the lease is due for renewal", SOON, || server.pttl("backup") < 750);
         wait_until("redsync renews the lease", SOON, || server.pttl("backup") > 850);
     }
-    let status = format!("/proc/{}/status", watcher_of(&running));
-    wait_until("the watcher has looked", SOON, || fs::read_to_string(&status).unwrap().contains("State:\tS"));
+    let status = format!("/proc/{}/status", watchdog_of(&running));
+    wait_until("the watchdog has looked", SOON, || {
+        fs::read_to_string(&status).unwrap().contains("State:\tS")
+    });
     kill_outright(running);
     wait_until("it is gone", SOON, || !is_alive(&outside));
 }
 
 #[test]
-fn the_watcher_spares_processes_that_are_older_than_the_command() {
+fn the_watchdog_spares_processes_that_are_older_than_the_command() {
     let machine = Machine::new();
     let script = "sleep 60 & echo $! > before; exec $redsync run --expiry 1s backup sh -c 'echo $$ > pid; exec sleep 60'";
     let running = Running::start(&mut machine.shell(script));
     let before = machine.wait_for_file("before");
     machine.wait_for_file("pid");
-    let watcher = watcher_of(&running);
+    let watchdog = watchdog_of(&running);
     kill_outright(running);
-    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
+    wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
     assert!(is_alive(&before));
     kill(&before);
 }
@@ -249,16 +251,16 @@ fn redsync_reaps_orphans_while_the_command_runs() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_watcher_has_its_own_process_name() {
+fn the_watchdog_has_its_own_process_name() {
     let machine = Machine::new();
     let running = machine.hold("backup");
-    let watcher = watcher_of(&running);
-    let name = || fs::read_to_string(format!("/proc/{watcher}/comm")).unwrap_or_default();
+    let watchdog = watchdog_of(&running);
+    let name = || fs::read_to_string(format!("/proc/{watchdog}/comm")).unwrap_or_default();
     wait_until("it has its name", SOON, || name() == "redsync-watch\n");
 }
 
 #[test]
-fn the_watcher_spares_background_processes_of_a_finished_command() {
+fn the_watchdog_spares_background_processes_of_a_finished_command() {
     let machine = Machine::new();
     let go = machine.fifo("go");
     let running = machine.start_sh(
@@ -266,11 +268,11 @@ fn the_watcher_spares_background_processes_of_a_finished_command() {
         "sleep 60 & echo $! > left; (setsid sh -c 'echo $$ > far; exec sleep 60' &); read line < go; exit 3",
     );
     let (left, far) = (machine.wait_for_file("left"), machine.wait_for_file("far"));
-    let watcher = watcher_of(&running);
+    let watchdog = watchdog_of(&running);
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(3), "{outcome}");
-    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
+    wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
     for left in [left, far] {
         assert!(is_alive(&left), "the lock does not cover background processes");
         kill(&left);
@@ -278,7 +280,7 @@ fn the_watcher_spares_background_processes_of_a_finished_command() {
 }
 
 #[test]
-fn the_watcher_does_not_keep_the_callers_pipe_open() {
+fn the_watchdog_does_not_keep_the_callers_pipe_open() {
     let machine = Machine::new();
     // `$(…)` ends when all processes have closed the pipe.
     let script =
@@ -290,78 +292,78 @@ fn the_watcher_does_not_keep_the_callers_pipe_open() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_watcher_survives_signals_to_its_name_or_group() {
+fn the_watchdog_survives_signals_to_its_name_or_group() {
     let machine = Machine::new();
-    // Only the watcher signals the command's child.
+    // Only the watchdog signals the command's child.
     let running = machine.start_sh("--expiry 1h backup", "sleep 60 & echo $! > pid; wait");
     let pid = machine.wait_for_file("pid");
-    let watcher = watcher_of(&running);
-    let name = format!("/proc/{watcher}/comm");
-    wait_until("the watcher has begun", SOON, || fs::read_to_string(&name).unwrap() == "redsync-watch\n");
+    let watchdog = watchdog_of(&running);
+    let name = format!("/proc/{watchdog}/comm");
+    wait_until("the watchdog has begun", SOON, || fs::read_to_string(&name).unwrap() == "redsync-watch\n");
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
-        kill_process(Pid::from_raw(watcher.parse().unwrap()).unwrap(), signal).unwrap();
+        kill_process(Pid::from_raw(watchdog.parse().unwrap()).unwrap(), signal).unwrap();
     }
     kill_outright(running);
     wait_until("the command is gone", SOON, || !is_alive(&pid));
-    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
+    wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
 }
 
 #[test]
-fn the_watcher_ends_with_a_redsync_that_was_killed_while_it_waited() {
+fn the_watchdog_ends_with_a_redsync_that_was_killed_while_it_waited() {
     let machine = Machine::new();
     let _holder = machine.hold("backup");
     let waiter = machine.start_sh("backup", ":");
-    let watcher = watcher_of(&waiter);
+    let watchdog = watchdog_of(&waiter);
     kill_outright(waiter);
-    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
+    wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
 }
 
 #[test]
-fn a_watcher_that_died_during_the_wait_is_replaced() {
+fn a_watchdog_that_died_during_the_wait_is_replaced() {
     let machine = Machine::new();
     let holder = machine.hold("backup");
     let waiter = machine.start_sh("backup", "echo $$ > pid; exec sleep 60");
-    let watcher = watcher_of(&waiter);
-    kill(&watcher);
+    let watchdog = watchdog_of(&waiter);
+    kill(&watchdog);
     // A dying process loses its arguments before it closes its pipe.
-    wait_until("the watcher is gone", SOON, || !is_alive(&watcher));
+    wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
     drop(holder);
     machine.wait_for_file("pid");
-    watcher_of(&waiter);
+    watchdog_of(&waiter);
 }
 
 /// redsync may die between fork(2) and exec(2) of its command. Then it has not named the command's group.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_watcher_finds_a_command_that_started_while_redsync_died() {
+fn the_watchdog_finds_a_command_that_started_while_redsync_died() {
     let token = "0123456789abcdef0123456789abcdef01234567";
     let mut command =
         Command::new("sleep").arg("60").env("REDSYNC_TOKEN", format!("{token}@host:1")).spawn().unwrap();
     // `spawn` may return before /proc shows the environment.
     let environment = || fs::read(format!("/proc/{}/environ", command.id())).unwrap_or_default();
     wait_until("the command has its token", SOON, || String::from_utf8_lossy(&environment()).contains(token));
-    let mut watcher = Command::new(env!("CARGO_BIN_EXE_redsync"))
+    let mut watchdog = Command::new(env!("CARGO_BIN_EXE_redsync"))
         .args(["__watch", "1"])
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
     let deadline = 0_u64.to_le_bytes();
-    watcher.stdin.take().unwrap().write_all(&[token.as_bytes(), &deadline].concat()).unwrap();
+    watchdog.stdin.take().unwrap().write_all(&[token.as_bytes(), &deadline].concat()).unwrap();
     assert_eq!(command.wait().unwrap().signal(), Some(9));
-    assert!(watcher.wait().unwrap().success());
+    assert!(watchdog.wait().unwrap().success());
 }
 
-/// Waits for the watcher of a running redsync. /proc shows its arguments only a while after its start.
+/// Waits for the watchdog of a running redsync. /proc shows its arguments only a while after its start.
 #[track_caller]
-fn watcher_of(redsync: &Running) -> String {
-    wait_until("it has a watcher", SOON, || find_watcher(redsync).is_some());
-    find_watcher(redsync).unwrap()
+fn watchdog_of(redsync: &Running) -> String {
+    wait_until("it has a watchdog", SOON, || find_watchdog(redsync).is_some());
+    find_watchdog(redsync).unwrap()
 }
 
-fn find_watcher(redsync: &Running) -> Option<String> {
+fn find_watchdog(redsync: &Running) -> Option<String> {
     let children = children_of(redsync.pid().as_raw_nonzero().get().unsigned_abs());
-    let watcher = children.into_iter().find(|(_, line)| line.split(' ').any(|word| word == "__watch"));
-    watcher.map(|(pid, _)| pid.to_string())
+    let watchdog = children.into_iter().find(|(_, line)| line.split(' ').any(|word| word == "__watch"));
+    watchdog.map(|(pid, _)| pid.to_string())
 }
 
 fn kill(pid: &str) {

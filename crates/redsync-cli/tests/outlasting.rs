@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::{Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments};
 use crate::terminal::Terminal;
@@ -217,7 +217,7 @@ fn sigterm_reaches_an_orphan_that_has_left_the_group_and_the_environment() {
 
 #[test]
 #[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: reads the environment of sh")]
-fn the_watcher_ends_an_orphan_of_a_redsync_that_stays_stopped() {
+fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
     let machine = Machine::new();
     machine.fifo("done");
     let script = format!("kill -STOP $PPID; ({UNTIL_DONE} &); sleep 60");
@@ -232,7 +232,7 @@ fn the_watcher_ends_an_orphan_of_a_redsync_that_stays_stopped() {
 }
 
 #[test]
-fn the_watcher_continues_a_command_if_a_later_deadline_arrives() {
+fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
     use std::io::Write;
     use std::process::{Command, Stdio};
 
@@ -240,9 +240,9 @@ fn the_watcher_continues_a_command_if_a_later_deadline_arrives() {
     let done = machine.fifo("done");
     let command = Running::start(machine.shell(&format!("{UNTIL_DONE}; exit 3")).process_group(0));
     let processes = [command.pid().to_string(), machine.wait_for_file("worker")];
-    let mut watcher = Command::new(env!("CARGO_BIN_EXE_redsync"));
-    let mut watcher = watcher.args(["__watch", "0", "3600000"]).stdin(Stdio::piped()).spawn().unwrap();
-    let mut pipe = watcher.stdin.take().unwrap();
+    let mut watchdog = Command::new(env!("CARGO_BIN_EXE_redsync"));
+    let mut watchdog = watchdog.args(["__watch", "0", "3600000"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut pipe = watchdog.stdin.take().unwrap();
     pipe.write_all(&[0; 40]).unwrap();
     let mut write = |word: u64| pipe.write_all(&word.to_le_bytes()).unwrap();
     let (never, dismissed) = (u64::MAX / 2, u64::MAX);
@@ -258,11 +258,11 @@ fn the_watcher_continues_a_command_if_a_later_deadline_arrives() {
 
     fs::write(done, "done\n").unwrap();
     assert_eq!(command.outcome().code, Some(3));
-    assert!(watcher.wait().unwrap().success());
+    assert!(watchdog.wait().unwrap().success());
 }
 
 #[test]
-fn the_watcher_kills_the_command_of_a_redsync_that_stays_stopped() {
+fn the_watchdog_kills_the_command_of_a_redsync_that_stays_stopped() {
     let machine = Machine::new();
     machine.fifo("done");
     let running = machine.start_sh("--expiry 2s backup", &format!("kill -STOP $PPID; {UNTIL_DONE}; :"));
@@ -285,28 +285,43 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
 }
 
+/// Starts a command with a child, and a clean-up that begins with `start` and writes its exit code to `cleaned`.
+/// Returns the child's pid, too.
+fn start_with_clean_up(machine: &Machine, start: &str) -> (Running, String) {
+    let script = format!(
+        "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo $! > up; wait"
+    );
+    (machine.start_sh("backup", &script), machine.wait_for_file("up"))
+}
+
 #[test]
 fn a_clean_up_gets_no_sigterm() {
-    let finishes = |is_killed, start| {
-        let machine = Machine::new();
-        let script = format!(
-            "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo up > up; wait"
-        );
-        let running = machine.start_sh("backup", &script);
-        machine.wait_for_file("up");
-        if is_killed {
-            kill_outright(running);
-        } else {
-            running.signal(Signal::TERM);
-            running.outcome();
-        }
-        machine.wait_for_file("cleaned") == "0"
-    };
     for start in ["", "setsid -w"] {
-        assert!(finishes(false, start), "{start}");
-        // On a busy machine, the watcher may notice redsync's death too late to tell the clean-up from the work.
-        let finished = (0..8).filter(|_| finishes(true, start)).count();
-        assert!(finished >= 6, "{start}: {finished} of 8");
+        let machine = Machine::new();
+        let (running, _) = start_with_clean_up(&machine, start);
+
+        running.signal(Signal::TERM);
+
+        let outcome = running.outcome();
+        assert_eq!(machine.wait_for_file("cleaned"), "0", "{start}: {outcome}");
+    }
+}
+
+#[test]
+fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
+    /// The manual's 80 ms, less two ticks of the clock that stamps the start of a process.
+    const ON_TIME: Duration = Duration::from_millis(60);
+    // The clean-up may start after the watchdog's scan, and then proves nothing. So there are several rounds.
+    for start in ["", "setsid -w"].repeat(4) {
+        let machine = Machine::new();
+        let (running, child) = start_with_clean_up(&machine, start);
+        let began = Instant::now();
+
+        kill_outright(running);
+        wait_until("the watchdog ends the child", SOON, || !is_alive(&child));
+
+        let (took, code) = (began.elapsed(), machine.wait_for_file("cleaned"));
+        assert!(code == "0" || took > ON_TIME, "{start}: the code is {code}, and the watchdog took {took:?}");
     }
 }
 

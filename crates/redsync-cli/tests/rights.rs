@@ -265,7 +265,7 @@ fn a_command_that_became_another_user_gets_sigterm_when_redsync_is_killed() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: setpriv")]
-fn the_watcher_ends_a_command_that_su_moved_to_another_session() {
+fn the_watchdog_ends_a_command_that_su_moved_to_another_session() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
     let script =

@@ -114,7 +114,7 @@ fn the_manual_explains_fences_once() {
 }
 
 #[test]
-fn the_help_hides_the_watchers_argument() {
+fn the_help_hides_the_watchdogs_argument() {
     let machine = Machine::new();
     for arguments in
         ["--help", "run --help", "man", "completions bash", "completions zsh", "completions fish", "__wat"]

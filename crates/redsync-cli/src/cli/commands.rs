@@ -44,12 +44,12 @@ pub(crate) enum Command {
     /// The command finds the time that it was started for in REDSYNC_SCHEDULED.
     /// Two runs that are less than a period apart may have the same.
     ///
-    /// The nodes keep a mark of the last run, under the name NAME:done:SECONDS:TIME. `redsync status NAME` shows
-    /// who ran it, and `redsync ls 'NAME:done:*'` the mark. `redsync unlock --force` with such a name lets it run again.
+    /// The nodes keep a record of the last run, under the name NAME:done:SECONDS:TIME. `redsync status NAME` shows
+    /// who ran it, and `redsync ls 'NAME:done:*'` the record. `redsync unlock --force` with such a name lets it run again.
     ///
     /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
     /// of a period, unless --unknown says what to do. After that, the command may run again early; redsync says so.
-    /// Without nodes, the marks end when the machine restarts, and redsync says that it covers this machine only.
+    /// Without nodes, the records end when the machine restarts, and redsync says that it covers this machine only.
     #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
                                 redsync once [OPTIONS] --every DUR NAME -c TEXT",
               mut_arg("shared", |shared| shared.hide(true)), mut_arg("exclusive", |exclusive| exclusive.hide(true)),
@@ -91,7 +91,7 @@ pub(crate) enum Command {
     /// Shortly before the lock expires, a second process of
     /// redsync (`redsync-watch`) sends SIGKILL to those that still run.
     ///
-    /// The watcher finds a process in another session (`su USER -c`, setsid) by REDSYNC_TOKEN in its
+    /// This watchdog finds a process in another session (`su USER -c`, setsid) by REDSYNC_TOKEN in its
     /// environment, by its parent, or because it ran at the last renewal. It misses a process that `su -
     /// USER`, sudo or `env -i` started later, if the parent has ended. Use `runuser -u USER -- COMMAND` or
     /// `setpriv` instead: they start no session and keep the environment.
@@ -192,7 +192,7 @@ pub(crate) enum Command {
     ///
     /// redsync prints a line for each lock that one client holds on a majority of nodes: the name, the holder,
     /// the time since its request, the time left, the latest fence, and the waiters. -v adds locks that no
-    /// client holds on a majority. The marks of `once` show only with --all, -v, --json, or a pattern that contains `:done`.
+    /// client holds on a majority. The run records of `once` show only with --all, -v, --json, or a pattern that contains `:done`.
     ///
     /// The pattern follows Redis: * matches any text, ? one byte, [ab] one of these bytes, and \ quotes the
     /// next character. Quote the pattern for the shell.

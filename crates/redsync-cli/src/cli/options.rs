@@ -175,9 +175,9 @@ pub(crate) struct OnceArgs {
     /// The shortest gap between two planned starts, in whole seconds
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) every: Duration,
-    /// Mark the command before it runs, so that it is never repeated
+    /// Record the run before the command starts, so that it is never repeated
     ///
-    /// By default, redsync marks it after it has succeeded. If redsync cannot write the mark, the command runs
+    /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the command runs
     /// again. With this option, a command that fails or crashes does not run again until it is due.
     #[arg(long)]
     pub(crate) at_most_once: bool,
@@ -186,7 +186,7 @@ pub(crate) struct OnceArgs {
     pub(crate) skipped: Option<u8>,
     /// Whether to run the command if the nodes may have forgotten that it has run [default: exit with 69]
     ///
-    /// That is so after most nodes have restarted without their data. A node that still has the mark of an earlier run has
+    /// That is so after most nodes have restarted without their data. A node that still has the record of an earlier run has
     /// kept its data, except with --at-most-once.
     #[arg(long, value_name = "run|skip", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["run", "skip"]).map(|what| what == "run"))]

@@ -337,7 +337,7 @@ pub(crate) fn ended_by(outcome: &Outcome) -> Option<i32> {
 /// Ends a redsync whose command runs by SIGKILL.
 #[track_caller]
 pub(crate) fn kill_outright(running: Running) {
-    // The command may be faster than redsync, which tells the watcher of it before it next sleeps.
+    // The command may be faster than redsync, which tells the watchdog of it before it next sleeps.
     let pid = running.pid().as_raw_nonzero().get().unsigned_abs();
     wait_until("redsync sleeps", SOON, || matches!(process_state(pid), Some('S' | 'I')));
     running.signal(Signal::KILL);
