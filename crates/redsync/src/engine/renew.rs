@@ -447,11 +447,14 @@ impl TokenState {
     }
 
     /// Returns when a task that waits for the loss must check again: at the end of the validity, or earlier
-    /// to detect a stalled renewer.
-    pub(crate) fn next_check(&self, now: Instant) -> Instant {
-        let Inner { leases, deadline, .. } = &*self.lock();
+    /// to detect a stalled renewer. `None` if the client does not hold the lock at `now`.
+    pub(crate) fn next_check(&self, now: Instant) -> Option<Instant> {
+        let Inner { leases, deadline, .. } = &mut *self.lock();
+        if leases.standing(now) != Standing::Held {
+            return None;
+        }
         let end = leases.valid_until().unwrap_or_default();
-        deadline.map_or(end, |deadline| (deadline.at().max(now) + RENEWER_STALL_TIMEOUT).min(end))
+        Some(deadline.map_or(end, |deadline| (deadline.at().max(now) + RENEWER_STALL_TIMEOUT).min(end)))
     }
 
     /// Registers `waker` for [`wake_loss_waiters`](Self::wake_loss_waiters), and returns its key. With the

@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use crate::clock::Sleep;
 use crate::engine::state::TokenState;
@@ -31,7 +31,8 @@ use crate::sync::Mutex;
 pub struct LostSignal {
     state: Arc<TokenState>,
     key: Option<u64>,
-    /// The signal's own timer and its deadline. It keeps the signal on time even if the renewer's runtime has stalled.
+    /// The signal's own timer and its deadline. It keeps the signal on time even if the renewer's runtime has stalled. The mutex
+    /// only makes the signal `Sync`.
     sleeping: Mutex<Option<(Instant, Sleep)>>,
 }
 
@@ -65,20 +66,17 @@ impl Future for LostSignal {
         let signal = self.get_mut();
         // Registers the waker before it checks the guard, so that it does not miss a loss in between.
         signal.key = Some(signal.state.listen(signal.key, context.waker()));
-        // If the renewer's runtime has ended or stalled, this moves renewal to the current runtime.
-        let clock = &signal.state.engine.clock;
-        signal.state.engine.ensure_renewing(clock.now());
-        let mut sleeping = signal.sleeping.lock();
-        while signal.state.standing() == Standing::Held {
-            let check_at = signal.state.next_check(clock.now());
+        let (engine, sleeping) = (&signal.state.engine, signal.sleeping.get_mut());
+        loop {
+            let now = engine.clock.now();
+            // If the renewer's runtime has ended or stalled, this moves renewal to the current runtime.
+            engine.ensure_renewing(now);
+            let Some(check_at) = signal.state.next_check(now) else { break };
             // Replaces the timer only if the deadline has moved earlier. A timer that fires too early just causes another check.
             sleeping.take_if(|(until, _)| *until > check_at);
-            let (_, sleep) = sleeping.get_or_insert_with(|| (check_at, clock.sleep_until(check_at)));
-            if sleep.as_mut().poll(context).is_pending() {
-                return Poll::Pending;
-            }
+            let (_, sleep) = sleeping.get_or_insert_with(|| (check_at, engine.clock.sleep_until(check_at)));
+            ready!(sleep.as_mut().poll(context));
             *sleeping = None;
-            signal.state.engine.ensure_renewing(clock.now());
         }
         *sleeping = None;
         Poll::Ready(signal.state.lost())
