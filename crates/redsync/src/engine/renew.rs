@@ -88,7 +88,7 @@ impl Renewer {
 
     /// Makes sure that a task serves the deadlines. Spawns one in `runtime` if there is none, or if it has stalled.
     pub(crate) fn ensure_running(&self, runtime: impl FnOnce() -> Option<Handle>, now: Instant) {
-        if self.0.scheduler.is_at_work(now) || self.0.deadlines.lock().guards.is_empty() {
+        if self.0.deadlines.lock().guards.is_empty() {
             return;
         }
         let runtime = runtime();

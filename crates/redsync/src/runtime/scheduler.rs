@@ -74,12 +74,6 @@ impl Scheduler {
         self.tasks.lock().is_running(now, self.stall_timeout)
     }
 
-    /// True if a task is running and not idle, so that callers in every runtime may rely on it.
-    pub(crate) fn is_at_work(&self, now: Instant) -> bool {
-        let tasks = self.tasks.lock();
-        tasks.is_running(now, self.stall_timeout) && tasks.current.as_ref().is_some_and(|task| !task.is_idle)
-    }
-
     /// Like [`is_running`](Self::is_running), for a caller with new work in the runtime `id`. Dismisses an
     /// idle task of another runtime.
     pub(crate) fn is_running_for(&self, id: Option<runtime::Id>, now: Instant) -> bool {
