@@ -170,7 +170,7 @@ fn run_takes_over_renewal_from_a_stalled_runtime() {
 }
 
 #[test]
-fn run_blocking_takes_over_renewal_from_a_stalled_runtime() {
+fn run_blocking_takes_over_renewal_from_a_stalled_runtime_although_its_future_is_dropped() {
     let (stalled, healthy) = (current_thread(), multi_thread(1));
     let redsync = in_memory();
     let _first = stalled.block_on(async {
@@ -180,9 +180,17 @@ fn run_blocking_takes_over_renewal_from_a_stalled_runtime() {
         guard
     });
     // The work outlasts the first lease.
-    let work = |_: &_| thread::sleep(RENEWED + SECOND / 2);
+    let (tell, told) = mpsc::channel();
+    let work = move |lost: &redsync::LostSignal| {
+        thread::sleep(RENEWED + SECOND / 2);
+        tell.send(lost.is_valid()).unwrap();
+    };
+    let mutex = redsync.mutex("name").expiry(RENEWED);
 
-    healthy.block_on(redsync.mutex("name").expiry(RENEWED).run_blocking(work)).unwrap();
+    // A memory node grants the lock at the first poll, so the time-out drops the future after the work has started.
+    healthy.block_on(async { timeout(MILLIS, mutex.run_blocking(work)).await.unwrap_err() });
+
+    assert_eq!(told.recv_timeout(DEADLINE), Ok(true));
 }
 
 #[test]

@@ -107,7 +107,13 @@ impl fmt::Debug for TaskTracker {
 }
 
 /// Runs `work` on a thread of tokio's pool. An ending runtime waits for such threads, but runs no more tasks.
-pub(crate) fn start_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+///
+/// `companion` runs as a task beside it, also if the result is dropped. It must end by itself.
+pub(crate) fn start_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+    companion: impl Future<Output: Send> + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::spawn(companion);
     tokio::task::spawn_blocking(work)
 }
 
