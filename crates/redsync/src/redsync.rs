@@ -113,7 +113,6 @@ impl Redsync {
         Builder {
             nodes: Vec::new(),
             clock: None,
-            has_own_runtime: false,
             owner: None,
             prefix: String::new(),
             restart_guard: None,
@@ -266,8 +265,6 @@ impl fmt::Debug for Redsync {
 pub struct Builder {
     nodes: Vec<NodeSource>,
     clock: Option<Arc<dyn Clock>>,
-    /// True if the client works in another runtime than the caller's, whose paused time then does not matter.
-    has_own_runtime: bool,
     owner: Option<String>,
     prefix: String,
     restart_guard: Option<bool>,
@@ -339,7 +336,7 @@ impl Builder {
 
     /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for tests.
     ///
-    /// If tokio's time is paused and each node is the URL `memory:` or a [`MemoryNode::new`](node::MemoryNode::new), the default is [`TokioClock`].
+    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
@@ -416,9 +413,10 @@ impl Builder {
         Ok(redsync)
     }
 
+    /// Makes the system clock the default even if the caller's runtime has paused time, because another runtime does the work.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_another_runtime(mut self) -> Self {
-        self.has_own_runtime = true;
+        self.clock.get_or_insert_with(|| Arc::new(SystemClock));
         self
     }
 
@@ -430,7 +428,7 @@ impl Builder {
     /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label or prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
-        let paused = paused_clock(&self.nodes, self.clock.is_none() && !self.has_own_runtime);
+        let paused = paused_clock(&self.nodes, self.clock.is_none());
         let clock: Arc<dyn Clock> = match (self.clock, paused) {
             (Some(clock), _) => clock,
             (None, Some(paused)) => Arc::new(paused),
@@ -515,9 +513,10 @@ fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
         }
     }
     let clock = match choices.iter().find_map(|choice| choice.get()) {
+        _ if !are_private => None,
         Some(chosen) => chosen.clone(),
-        None => (are_private && may_pause && TokioClock::is_paused()).then(TokioClock::new),
+        None => (may_pause && TokioClock::is_paused()).then(TokioClock::new),
     };
     choices.iter().for_each(|choice| _ = choice.set(clock.clone()));
-    clock.filter(|_| are_private)
+    clock
 }

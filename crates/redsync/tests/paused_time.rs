@@ -53,14 +53,15 @@ async fn a_memory_node_keeps_the_real_time_of_a_client_that_was_built_before_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blocking_client_follows_the_paused_time_of_its_memory_node() {
-    let (node, redsync) = with_node();
-    let blocking = redsync::blocking::Redsync::build(Redsync::builder().nodes(node)).unwrap();
+async fn a_memory_node_keeps_the_real_time_of_a_blocking_client() {
+    let node = MemoryNode::new();
+    let blocking = redsync::blocking::Redsync::build(Redsync::builder().nodes(node.clone())).unwrap();
     let first = blocking.mutex("name").expiry(HOUR).renew(false).lock().unwrap();
+    let mutex = Redsync::new(node).unwrap().mutex("name");
 
     sleep(2 * HOUR).await;
 
-    assert!(!first.is_valid() && redsync.mutex("name").try_lock().await.unwrap().is_some());
+    assert!(first.is_valid() && mutex.try_lock().await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
