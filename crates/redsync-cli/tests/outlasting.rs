@@ -311,17 +311,20 @@ fn a_clean_up_gets_no_sigterm() {
 fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
     /// The manual's 80 ms, less two ticks of the clock that stamps the start of a process.
     const ON_TIME: Duration = Duration::from_millis(60);
-    // The clean-up may start after the watchdog's scan, and then proves nothing. So there are several rounds.
-    for start in ["", "setsid -w"].repeat(4) {
+    let is_spared = |start| {
         let machine = Machine::new();
         let (running, child) = start_with_clean_up(&machine, start);
         let began = Instant::now();
-
         kill_outright(running);
         wait_until("the watchdog ends the child", SOON, || !is_alive(&child));
-
         let (took, code) = (began.elapsed(), machine.wait_for_file("cleaned"));
         assert!(code == "0" || took > ON_TIME, "{start}: the code is {code}, and the watchdog took {took:?}");
+        code == "0"
+    };
+    for start in ["", "setsid -w"] {
+        // A round proves nothing if the watchdog is late, or scans before the clean-up has started. So all of several must pass.
+        let spared = [start; 4].map(is_spared);
+        assert!(spared.contains(&true), "{start}: the watchdog was late in each round");
     }
 }
 
