@@ -285,13 +285,21 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
 }
 
-/// Starts a command with a child, and a clean-up that begins with `start` and writes its exit code to `cleaned`.
+/// Starts a command with a child, and a clean-up that begins with `start` and records whether it finished.
 /// Returns the child's pid, too.
 fn start_with_clean_up(machine: &Machine, start: &str) -> (Running, String) {
+    // The handler disarms itself. Linux may send the parent-death signal twice, and a second clean-up would hide the end of the first.
     let script = format!(
-        "trap '{start} sleep 0.3; echo $? > cleaned; exit' TERM; sleep 60 & sleep 0.3; echo $! > up; wait"
+        "trap 'trap : TERM; {start} sh -c \"sleep 0.3 && echo done > result\"; echo > ended; exit' TERM; \
+         sleep 60 & sleep 0.3; echo $! > up; wait"
     );
     (machine.start_sh("backup", &script), machine.wait_for_file("up"))
+}
+
+/// Waits for the end of the handler. True if its clean-up ran to the end.
+fn has_cleaned_up(machine: &Machine) -> bool {
+    machine.wait_for_file("ended");
+    machine.read("result") == "done\n"
 }
 
 #[test]
@@ -303,7 +311,7 @@ fn a_clean_up_gets_no_sigterm() {
         running.signal(Signal::TERM);
 
         let outcome = running.outcome();
-        assert_eq!(machine.wait_for_file("cleaned"), "0", "{start}: {outcome}");
+        assert!(has_cleaned_up(&machine), "{start}: {outcome}");
     }
 }
 
@@ -317,9 +325,9 @@ fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
         let began = Instant::now();
         kill_outright(running);
         wait_until("the watchdog ends the child", SOON, || !is_alive(&child));
-        let (took, code) = (began.elapsed(), machine.wait_for_file("cleaned"));
-        assert!(code == "0" || took > ON_TIME, "{start}: the code is {code}, and the watchdog took {took:?}");
-        code == "0"
+        let (took, is_done) = (began.elapsed(), has_cleaned_up(&machine));
+        assert!(is_done || took > ON_TIME, "{start}: the clean-up was ended, and the watchdog took {took:?}");
+        is_done
     };
     for start in ["", "setsid -w"] {
         // A round proves nothing if the watchdog is late, or scans before the clean-up has started. So all of several must pass.
