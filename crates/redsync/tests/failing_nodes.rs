@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{
-    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, wait_until_empty,
-};
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Operation, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
@@ -189,58 +187,26 @@ async fn unlocking_without_a_quorum_returns_no_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_node_does_not_delay_the_lock() {
-    const PAIRS: usize = 300;
-    let (healthy, hung) = (servers(3), servers(3));
-    let with_healthy = connect(&healthy).await.mutex("name");
-    let with_hung = connect(&hung).await.mutex("name");
-    let pair = async |mutex: &redsync::Mutex| {
+    // The time-out of a request at this expiry. It is longer than `SLACK`.
+    let (expiry, timeout) = (Duration::from_secs(3600), Duration::from_secs(2));
+    let servers = servers(3);
+    let mutex = connect(&servers).await.mutex("name").expiry(expiry);
+    servers[1].pause();
+
+    // Long enough for the client to abandon the connection, and to time out on a new one.
+    let began = Instant::now();
+    while began.elapsed() < timeout * 4 {
         let (took, ()) = timed(async {
             let guard = mutex.lock().await.unwrap();
+            guard.extend().await.unwrap();
             guard.unlock().await.unwrap();
         })
         .await;
-        took
-    };
-    for _ in 0..20 {
-        pair(&with_healthy).await;
-        pair(&with_hung).await;
+
+        assert!(took < SLACK, "{took:?}, {:?} after the node hung", began.elapsed());
+        // Leaves the processors to other tests.
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    hung[1].pause();
-
-    let (mut healthy_took, mut hung_took) = (Vec::new(), Vec::new());
-    for _ in 0..PAIRS {
-        // In turn, so that other load on this machine affects both.
-        healthy_took.push(pair(&with_healthy).await);
-        hung_took.push(pair(&with_hung).await);
-    }
-
-    // After the client abandons the connection to the hung node, requests to it fail fast for a while. So the
-    // median could hide slow pairs.
-    let waited = hung_took.iter().filter(|took| **took > REQUEST_TIMEOUT / 2).count();
-    let (healthy_took, hung_took) = (median(healthy_took), median(hung_took));
-    println!(
-        "lock and unlock, p50: healthy {healthy_took:?}, one of three hung {hung_took:?}, {waited} waited"
-    );
-    assert!(hung_took * 2 <= healthy_took * 3, "healthy {healthy_took:?}, one of three hung {hung_took:?}");
-    assert!(waited <= PAIRS / 50, "{waited} of {PAIRS} waited for the hung node");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_starts_to_hang_does_not_delay_a_lock() {
-    let servers = servers(3);
-    let redsync = connect(&servers).await;
-    // At this expiry, a node may take 2 s to answer.
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3600));
-    servers[1].pause();
-
-    let (took, ()) = timed(async {
-        let guard = mutex.lock().await.unwrap();
-        guard.extend().await.unwrap();
-        guard.unlock().await.unwrap();
-    })
-    .await;
-
-    assert!(took < Duration::from_secs(1), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

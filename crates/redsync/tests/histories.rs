@@ -1,20 +1,25 @@
-//! 32 processes use each kind of lock, while a node crashes and restarts each second. The kernel's file locks are the witness: who
-//! holds a lock of redsync also locks a file, and fails if another process has it.
+//! 32 processes use each kind of lock, while a node crashes and restarts each second. Each process notes when it held which lock, by
+//! the clock that all processes share. The test then checks the whole history.
+//!
+//! A use counts only if the lock was still valid after the work. So a process that stalls beyond its expiry fails no test.
 //!
 //! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes. Default: 1 s on three nodes.
 
+use std::collections::HashMap;
 use std::env;
 use std::error::Error;
 use std::fs::{self, File};
-use std::io::{Read, Seek, Write};
-use std::path::Path;
-use std::process::{self, Child, Command, Stdio};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::{DEADLINE, over};
+use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
 use redsync_testkit::RedisServer;
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -22,6 +27,9 @@ const PROCESSES: usize = 32;
 
 /// The kinds of locks.
 const KINDS: [&str; 6] = ["mutex", "lock_all", "rw_mutex", "semaphore", "election", "once"];
+
+/// The period of the job of the kind `once`.
+const PERIOD: Duration = Duration::from_secs(1);
 
 #[test]
 fn under_restarts_each_kind_of_lock_keeps_its_promise() {
@@ -33,22 +41,67 @@ fn under_restarts_each_kind_of_lock_keeps_its_promise() {
             for &nodes in numbers {
                 scope.spawn(move || {
                     let uses = history(kind, nodes, Duration::from_secs(seconds));
-                    println!("{kind} on {nodes} nodes: {uses} uses in {seconds} s");
+                    println!("{kind} on {nodes} nodes: {} uses in {seconds} s", uses.len());
+                    assert!(!uses.is_empty(), "{kind} on {nodes} nodes: no process got a lock");
+                    check(uses);
                 });
             }
         });
     }
 }
 
-/// Returns how often the processes held locks.
-fn history(kind: &str, nodes: usize, time: Duration) -> usize {
+/// A time during which a process held a lock. Times are nanoseconds of [`SystemClock`].
+#[derive(Debug, Deserialize, Serialize)]
+struct Use {
+    name: String,
+    held: Range<u64>,
+    is_reader: bool,
+    fence: Option<u64>,
+    /// When the caller of a job arrived, if it has recorded its run.
+    arrived: Option<u64>,
+}
+
+impl Use {
+    fn exclusive(name: &str, held: Range<u64>, fence: Option<Fence>) -> Self {
+        let fence = fence.map(|fence| fence.as_u64());
+        Self { name: name.to_owned(), held, is_reader: false, fence, arrived: None }
+    }
+}
+
+/// Compares each use with the earlier ones of the same lock.
+fn check(mut uses: Vec<Use>) {
+    uses.sort_by_key(|it| it.held.start);
+    let (mut last_writers, mut last_to_end) = (HashMap::<&str, &Use>::new(), HashMap::<&str, &Use>::new());
+    for this in &uses {
+        if let Some(writer) = last_writers.get(&*this.name) {
+            assert!(writer.held.end <= this.held.start, "two holders: {writer:?} and {this:?}");
+            assert!(this.fence.is_none() || writer.fence < this.fence, "{this:?} follows {writer:?}");
+            // A job is due after two thirds of a period at the earliest. `Turn::scheduled` proves nothing: two runs may share it.
+            let gap = writer.arrived.map(|arrived| Duration::from_nanos(this.held.start - arrived));
+            assert!(gap.is_none_or(|gap| gap > PERIOD * 2 / 3), "a job ran twice: {writer:?} and {this:?}");
+        }
+        if !this.is_reader {
+            if let Some(other) = last_to_end.get(&*this.name) {
+                assert!(other.held.end <= this.held.start, "two holders: {other:?} and {this:?}");
+            }
+            last_writers.insert(&this.name, this);
+        }
+        let last = last_to_end.entry(&this.name).or_insert(this);
+        if last.held.end < this.held.end {
+            *last = this;
+        }
+    }
+}
+
+/// Lets processes use locks of this kind for `time`, while nodes restart.
+fn history(kind: &str, nodes: usize, time: Duration) -> Vec<Use> {
     // Without `fsync`, a killed server loses nothing, because the kernel has its data.
     let servers: Vec<RedisServer> =
         (0..nodes).map(|_| RedisServer::builder().persistent().config("appendfsync", "no").start()).collect();
     let urls = servers.iter().map(RedisServer::url).collect::<Vec<_>>().join(" ");
     let directory = TempDir::new().unwrap();
     let mut workers: Vec<Worker> = (0..redsync_testkit::repetitions(8, PROCESSES))
-        .map(|_| Worker::start(kind, directory.path(), &urls))
+        .map(|number| Worker::start(kind, &directory.path().join(number.to_string()), &urls))
         .collect();
     let began = Instant::now();
     for number in 0.. {
@@ -65,45 +118,42 @@ fn history(kind: &str, nodes: usize, time: Duration) -> usize {
         server.restart();
     }
     fs::write(directory.path().join("over"), "").unwrap();
-    let uses = workers.iter_mut().map(|worker| worker.uses(directory.path())).sum();
-    assert!(uses > 0, "{kind} on {nodes} nodes: no process got a lock");
-    if kind == "once" {
-        let done = fs::read_to_string(directory.path().join("done")).unwrap();
-        let mut periods: Vec<&str> = done.lines().collect();
-        periods.sort_unstable();
-        periods.dedup();
-        assert_eq!(periods.len(), done.lines().count(), "a job ran twice in a period: {done}");
-    }
-    uses
+    workers.iter_mut().flat_map(Worker::uses).collect()
 }
 
 /// This program again, which runs only the test `worker`.
-struct Worker(Child);
+struct Worker {
+    child: Child,
+    /// The file with its standard error: its uses, or the message of a panic.
+    report: PathBuf,
+}
 
 impl Worker {
-    fn start(kind: &str, directory: &Path, urls: &str) -> Self {
+    fn start(kind: &str, report: &Path, urls: &str) -> Self {
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "histories::worker", "--ignored", "--nocapture", "--test-threads=1"])
             .envs([("KIND", kind), ("URLS", urls)])
-            .current_dir(directory)
+            .current_dir(report.parent().unwrap())
             .stdout(Stdio::null())
+            .stderr(File::create(report).unwrap())
             .spawn();
-        Self(child.unwrap())
+        Self { child: child.unwrap(), report: report.to_owned() }
     }
 
-    /// Waits for its end, and returns how often it held a lock.
-    fn uses(&mut self, directory: &Path) -> usize {
-        let status = self.0.wait().unwrap();
-        assert!(status.success(), "a process failed; its message is above");
-        fs::read_to_string(directory.join(format!("uses-{}", self.0.id()))).unwrap().parse().unwrap()
+    /// Waits for its end, and returns its uses.
+    fn uses(&mut self) -> Vec<Use> {
+        let status = self.child.wait().unwrap();
+        let report = fs::read_to_string(&self.report).unwrap();
+        assert!(status.success(), "a process failed with {status}: {report}");
+        serde_json::from_str(&report).unwrap()
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
         // Both calls fail if the process has been reaped.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
@@ -112,31 +162,29 @@ impl Drop for Worker {
 fn worker() {
     let (Ok(kind), Ok(urls)) = (env::var("KIND"), env::var("URLS")) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let uses = runtime.block_on(async {
+    let mut uses = Vec::new();
+    runtime.block_on(async {
         let redsync = over(urls.split(' ').map(str::to_owned));
-        let mut uses = 0;
         while !Path::new("over").exists() {
+            let is_first = uses.is_empty();
             // It fails if a node was down at the wrong moment.
-            if use_lock(&kind, &redsync).await.is_ok() {
-                uses += 1;
-                if uses == 1 {
-                    fs::write("used", "").unwrap();
-                }
+            let _ = use_lock(&kind, &redsync, &mut uses).await;
+            if is_first && !uses.is_empty() {
+                fs::write("used", "").unwrap();
             }
         }
         redsync.drain(Duration::from_secs(2)).await;
-        uses
     });
-    fs::write(format!("uses-{}", process::id()), uses.to_string()).unwrap();
+    eprint!("{}", serde_json::to_string(&uses).unwrap());
 }
 
-/// Holds locks of this kind once, with the witness.
-async fn use_lock(kind: &str, redsync: &Redsync) -> Result<(), Box<dyn Error>> {
+/// Holds locks of this kind once, and adds that to `uses`.
+async fn use_lock(kind: &str, redsync: &Redsync, uses: &mut Vec<Use>) -> Result<(), Box<dyn Error>> {
     let options = LockOptions::new().expiry(Duration::from_secs(3));
     match kind {
         "mutex" => {
             let guard = redsync.mutex("name").with(options).fenced().lock().await?;
-            guard.run(witness("name", Some(guard.fence()))).await?;
+            uses.push(Use::exclusive("name", guard.run(work()).await?, Some(guard.fence())));
             guard.unlock().await?;
         }
         "lock_all" => {
@@ -144,7 +192,8 @@ async fn use_lock(kind: &str, redsync: &Redsync) -> Result<(), Box<dyn Error>> {
             let names =
                 [first, (first + rand::random_range(1..4)) % 4].map(|number| format!("name-{number}"));
             let guards = redsync.lock_all(&names).with(options).lock().await?;
-            guards.run(async { tokio::join!(witness(&names[0], None), witness(&names[1], None)) }).await?;
+            let held = guards.run(work()).await?;
+            uses.extend(names.iter().map(|name| Use::exclusive(name, held.clone(), None)));
             guards.unlock().await?;
         }
         "rw_mutex" => {
@@ -152,61 +201,45 @@ async fn use_lock(kind: &str, redsync: &Redsync) -> Result<(), Box<dyn Error>> {
             let lock = redsync.rw_mutex("name");
             let mutex = if is_reader { lock.read() } else { lock.write() };
             let guard = mutex.with(options).fenced().lock().await?;
-            match is_reader {
-                true => guard.run(reader_witness("name", guard.fence())).await?,
-                false => guard.run(witness("name", Some(guard.fence()))).await?,
-            }
+            let held = guard.run(work()).await?;
+            uses.push(Use { is_reader, ..Use::exclusive("name", held, Some(guard.fence())) });
             guard.unlock().await?;
         }
         "semaphore" => {
             let permit = redsync.semaphore("name", 3).with(options).acquire().await?;
             assert!(permit.slot() < 3);
-            permit.run(witness(&format!("slot-{}", permit.slot()), None)).await?;
+            uses.push(Use::exclusive(&format!("slot-{}", permit.slot()), permit.run(work()).await?, None));
             permit.release().await?;
         }
         "election" => {
             let leadership = redsync.election("name").with(options).campaign().await?;
-            leadership.run(witness("name", Some(leadership.term()))).await?;
+            uses.push(Use::exclusive("name", leadership.run(work()).await?, Some(leadership.term())));
             leadership.resign().await?;
         }
-        "once" => match redsync.once("name", Duration::from_secs(1)).with(options).begin().await? {
-            Some(turn) => {
-                turn.run(witness("name", None)).await?;
-                let mut done = File::options().create(true).append(true).open("done")?;
-                writeln!(done, "{}", turn.scheduled().as_secs())?;
-                turn.finish().await?;
-            }
-            None => {
+        "once" => {
+            let arrived = now();
+            let Some(turn) = redsync.once("name", PERIOD).with(options).begin().await? else {
+                // Leaves the processors to other tests until the job is due.
                 sleep(Duration::from_millis(20)).await;
-                return Err("the job is done".into());
-            }
-        },
+                return Ok(());
+            };
+            let held = turn.run(work()).await?;
+            // The next caller may repeat a run that was not recorded.
+            let arrived = turn.finish().await.is_ok().then_some(arrived);
+            uses.push(Use { arrived, ..Use::exclusive("name", held, None) });
+        }
         _ => panic!("{kind:?} is no kind of lock"),
     }
     Ok(())
 }
 
-/// Shares the lock of the file `name` for a moment. Fails if a writer has it, or if an earlier one had the same fence or a larger one.
-async fn reader_witness(name: &str, fence: Fence) {
-    let mut file = File::options().create(true).truncate(false).read(true).write(true).open(name).unwrap();
-    file.try_lock_shared().expect("a writer holds the lock beside a reader");
-    let mut last = String::new();
-    file.read_to_string(&mut last).unwrap();
-    assert!(last.parse().unwrap_or(0) < fence.as_u64(), "the reader's {fence} follows the writer's {last}");
+/// Takes a moment, and returns when it began and ended.
+async fn work() -> Range<u64> {
+    let began = now();
     sleep(Duration::from_micros(rand::random_range(0..3_000))).await;
+    began..now()
 }
 
-/// Locks the file `name` for a moment. Fails if another process has it, or if an earlier one had the same fence or a larger one.
-async fn witness(name: &str, fence: Option<Fence>) {
-    let mut file = File::options().create(true).truncate(false).read(true).write(true).open(name).unwrap();
-    file.try_lock().expect("another process holds the same lock");
-    if let Some(fence) = fence {
-        let mut last = String::new();
-        file.read_to_string(&mut last).unwrap();
-        assert!(last.parse().unwrap_or(0) < fence.as_u64(), "{fence} follows {last}");
-        // Later fences have at least as many digits.
-        file.rewind().unwrap();
-        write!(file, "{fence}").unwrap();
-    }
-    sleep(Duration::from_micros(rand::random_range(0..3_000))).await;
+fn now() -> u64 {
+    SystemClock.now().as_nanos()
 }
