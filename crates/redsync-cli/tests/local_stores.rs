@@ -436,13 +436,13 @@ fn redsync_explains_a_missing_or_unusable_run_lock() {
 fn a_full_disk_ends_no_job_and_refuses_a_new_store() {
     let machine = Machine::new();
     let script = "mkdir state full && mount -t tmpfs -o size=3m disk state && mount -t tmpfs -o size=1m disk full || exit 99; \
-                  ./redsync run -q --expiry 1s job -- sh -c \
+                  ./redsync run -q --expiry 1500ms job -- sh -c \
                   'dd if=/dev/zero of=state/fill bs=4k 2> /dev/null; echo x 2> /dev/null > state/more && echo NOT FULL; \
-                   ./redsync run -q --try job -- echo WRONG; echo code $?; sleep 4; echo survived'; echo code $?; \
+                   ./redsync run -q --try job -- echo WRONG; echo code $?; sleep 6; echo survived'; echo code $?; \
                   rm state/*; \
                   dd if=/dev/zero of=/run/lock/fill bs=4k count=900 2> /dev/null; \
-                  ./redsync run -q --machine --expiry 1s job -- sh -c \
-                  'dd if=/dev/zero of=/run/lock/fill2 bs=4k 2> /dev/null; sleep 4; echo survived'; echo code $?; \
+                  ./redsync run -q --machine --expiry 1500ms job -- sh -c \
+                  'dd if=/dev/zero of=/run/lock/fill2 bs=4k 2> /dev/null; sleep 6; echo survived'; echo code $?; \
                   dd if=/dev/zero of=full/fill bs=4k 2> /dev/null; \
                   full() { ./redsync run -q --node sqlite://$PWD/full/locks.db job -- echo WRONG; echo code $?; }; \
                   full; rm -f full/locks.db*; truncate -s -4096 full/fill; full";

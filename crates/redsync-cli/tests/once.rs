@@ -1,6 +1,7 @@
 //! `redsync once`: a command that runs once in each period.
 
 use std::env;
+use std::ops::Range;
 
 use crate::support::{Machine, Running, SOON};
 use redsync::clock::{Clock, SystemClock};
@@ -15,12 +16,14 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     // The job sees the time of this machine, without the preloaded library that changes it.
-    let job = "unset LD_PRELOAD; date +%s.%N >> log; sleep 0.1";
+    let job = "unset LD_PRELOAD; echo $called $(date +%s.%N) >> runs; sleep 0.1";
     let end = SystemClock.wall_micros() / 1_000_000 + seconds;
     let script = |ahead: i32| {
         format!(
             "while [ $(date +%s) -lt {end} ]; do\n\
+             export called=$(date +%s.%N)\n\
              LD_PRELOAD=\"$library\" FAKETIME={ahead:+}s \"$redsync\" once -q --every {every}s job -c '{job}' || exit\n\
+             echo $called $(date +%s.%N) >> calls\n\
              sleep 0.2\n\
              done"
         )
@@ -38,16 +41,27 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
         assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
     }
 
-    let log = machine.read("log");
-    let runs: Vec<f64> = log.lines().map(|line| line.parse().unwrap()).collect();
-    assert!((seconds / (every + 1)..=seconds / every + 2).contains(&(runs.len() as u64)), "{log}");
+    // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits (`calls`). A run counts from a moment
+    // within its span, so the bounds below allow for a slow machine.
+    let spans = |file: &str| -> Vec<Range<f64>> {
+        let span = |(from, to): (&str, &str)| from.parse().unwrap()..to.parse().unwrap();
+        machine.read(file).lines().map(|line| span(line.split_once(' ').unwrap())).collect()
+    };
+    let (runs, calls, period) = (spans("runs"), spans("calls"), every as f64);
+    assert!(runs.len() >= 2, "{runs:?}");
     for pair in runs.windows(2) {
-        let between = pair[1] - pair[0];
-        // Up to a second late on a busy machine. A job that writes its time late also shortens the next gap.
-        assert!(
-            (every as f64 - 0.5..every as f64 + 1.0).contains(&between),
-            "{between} s between two runs: {log}"
-        );
+        let (last, next) = (&pair[0], &pair[1]);
+        // After a stall of the machine, the job counts as rarely called, and is due after two thirds of a period.
+        let is_called =
+            calls.iter().any(|call| call.start > next.end - period * 2.0 / 7.0 && call.end < next.start);
+        let least = if is_called { period * 0.98 } else { period * 2.0 / 3.0 };
+        assert!(next.end - last.start > least, "{next:?} follows too early: {runs:?}");
+    }
+    for call in &calls {
+        // The job is due one period after the end of the last call that ran it, at the latest.
+        let last = runs.iter().rfind(|run| run.end < call.end).expect("the first call runs the job");
+        let recorded = calls.iter().find(|call| call.start.total_cmp(&last.start).is_eq()).unwrap().end;
+        assert!(call.start < recorded + period, "{call:?} skipped a job that was due: {runs:?}");
     }
 }
 

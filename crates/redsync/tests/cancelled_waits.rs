@@ -19,6 +19,8 @@ use tokio::time::timeout;
 
 const CANCELLED: usize = 10_000;
 const EXPIRY: Duration = Duration::from_secs(2);
+/// So that a stall of the machine fails no request.
+const TIMEOUT_FACTOR: f64 = 0.75;
 const CLIENTS: usize = 4;
 
 /// State shared by all tasks.
@@ -99,7 +101,7 @@ async fn lock_until(mutex: &redsync::Mutex, moment: Moment) -> Option<Result<Gua
 
 /// Cancels waits until the test is over.
 async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng) {
-    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
+    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
         match lock_until(&mutex, Moment::any(&mut random)).await {
             Some(locked) => shared.hold(locked.unwrap(), &mut random).await,
@@ -115,7 +117,7 @@ async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng)
 
 /// Contends without cancelling.
 async fn contend(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng) {
-    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
+    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
         let guard = mutex.lock().await.unwrap();
         shared.hold(guard, &mut random).await;

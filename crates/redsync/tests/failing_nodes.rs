@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, wait_until_empty,
+};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Operation, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
@@ -194,7 +196,7 @@ async fn a_hung_node_does_not_delay_the_lock() {
     servers[1].pause();
 
     // Long enough for the client to abandon the connection, and to time out on a new one.
-    let began = Instant::now();
+    let (began, mut after_time_out) = (Instant::now(), Vec::new());
     while began.elapsed() < timeout * 4 {
         let (took, ()) = timed(async {
             let guard = mutex.lock().await.unwrap();
@@ -204,9 +206,13 @@ async fn a_hung_node_does_not_delay_the_lock() {
         .await;
 
         assert!(took < SLACK, "{took:?}, {:?} after the node hung", began.elapsed());
+        after_time_out.extend((began.elapsed() > timeout).then_some(took));
         // Leaves the processors to other tests.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
+    let usual = median(after_time_out);
+    assert!(usual < Duration::from_millis(200), "{usual:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -145,7 +145,7 @@ impl Worker {
         let status = self.child.wait().unwrap();
         let report = fs::read_to_string(&self.report).unwrap();
         assert!(status.success(), "a process failed with {status}: {report}");
-        serde_json::from_str(&report).unwrap()
+        serde_json::from_str(&report).unwrap_or_else(|error| panic!("{error}: {report}"))
     }
 }
 

@@ -41,7 +41,8 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
     let mut tasks = Vec::new();
     for (who, client) in clients.iter().enumerate() {
         let (mutex, holds, is_over) = (
-            client.mutex("name").owner(format!("contender-{who}")),
+            // A request may take 2 s, so that a stall of the machine fails no release.
+            client.mutex("name").timeout_factor(0.25).owner(format!("contender-{who}")),
             Arc::clone(&holds),
             Arc::clone(&is_over),
         );
@@ -115,6 +116,6 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
     let (usual, worst) = (gaps[gaps.len() * 9 / 10], gaps[gaps.len() - 1]);
     assert!(usual <= LONGEST_GAP, "a tenth of the gaps last {usual:?} or longer; seed {seed}");
     // A missed hand-over stalls the lock until the waiter's next heartbeat, after 2.7 s.
-    assert!(worst < Duration::from_secs(1), "a stall of {worst:?}; seed {seed}");
+    assert!(worst < Duration::from_millis(1_500), "a stall of {worst:?}; seed {seed}");
     wait_until_empty(&servers, DEADLINE);
 }

@@ -1,8 +1,10 @@
-//! Checks of renewal and loss that depend on the order of events, and not on the speed of the machine.
+//! Checks of time that allow for a slow or stalled machine.
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::task::{Context, Poll, Wake, Waker};
+use std::thread;
 use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
@@ -10,7 +12,7 @@ use redsync::{Guard, Lost};
 use redsync_testkit::wait_until;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::DEADLINE;
+use super::{DEADLINE, timed};
 
 /// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and may be a
 /// second late.
@@ -18,6 +20,28 @@ pub(crate) const RENEWED: Duration = Duration::from_millis(1_500);
 
 /// How late the library may wake a task that waits for a loss.
 const ON_TIME: Duration = Duration::from_millis(20);
+
+/// As [`timed`], less the time for which the machine has stalled. It is for upper bounds only.
+pub(crate) async fn timed_without_stalls<T>(future: impl Future<Output = T>) -> (Duration, T) {
+    const TICK: Duration = Duration::from_millis(10);
+    // A thread that wakes later than this has met a stall.
+    const STALL: Duration = Duration::from_millis(100);
+    let (running, ended) = channel::<()>();
+    let mut last = SystemClock.now();
+    let witness = thread::spawn(move || {
+        let (mut stalled, mut is_running) = (Duration::ZERO, true);
+        while is_running {
+            is_running = ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout);
+            let gap = SystemClock.now().saturating_since(last);
+            last = last + gap;
+            stalled += if gap > STALL { gap } else { Duration::ZERO };
+        }
+        stalled
+    });
+    let (took, output) = timed(future).await;
+    drop(running);
+    (took.saturating_sub(witness.join().unwrap()), output)
+}
 
 /// Blocks this thread until the guard has been renewed twice. Fails if it is lost first.
 #[track_caller]
