@@ -206,12 +206,12 @@ fn the_watchdog_ends_an_orphan_without_environment_that_it_saw_at_a_renewal() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "(setsid env -i sh -c 'echo $$ > outside; exec sleep 60' &); exec sleep 60";
-    let running = machine.start_sh("--expiry 1s backup", script);
+    let running = machine.start_sh("--expiry 2s backup", script);
     let outside = machine.wait_for_file("outside");
     // Waits for three renewals: each one raises the remaining time.
     for _ in 0..3 {
-        wait_until("the lease is due for renewal", SOON, || server.pttl("backup") < 750);
-        wait_until("redsync renews the lease", SOON, || server.pttl("backup") > 850);
+        wait_until("the lease is due for renewal", SOON, || server.pttl("backup") < 1_500);
+        wait_until("redsync renews the lease", SOON, || server.pttl("backup") > 1_700);
     }
     let status = format!("/proc/{}/status", watchdog_of(&running));
     wait_until("the watchdog has looked", SOON, || {

@@ -36,7 +36,9 @@ const SHAPES: [(&str, &str); 8] = [
     ("lead --once", "setsid sh slow; :"),
 ];
 
-const WORK: &str = "echo $$ > worker; for step in $(seq 400); do echo first >> steps; sleep 0.15; done";
+/// The subshell makes dash call fork(2). With vfork(2), Ctrl-Z may stop the child before it executes `sleep`. dash then waits for
+/// that child and never stops, with or without redsync.
+const WORK: &str = "echo $$ > worker; for step in $(seq 400); do echo first >> steps; (sleep 0.15); done";
 
 /// Works for a further second after a signal.
 const SLOW: &str = "trap 'trap \"\" TERM INT HUP; for step in 1 2 3 4 5; do sleep 0.2; echo first >> steps; done; exit' \

@@ -14,7 +14,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const SILENCE: Duration = Duration::from_millis(100);
 
 /// A delay that outlasts [`SILENCE`] on a busy machine, too.
-const LATE: Duration = Duration::from_millis(600);
+const LATE: Duration = Duration::from_millis(1_500);
 
 /// Longer than any test, so that data with this delay can only arrive for another reason.
 const NEVER: Duration = Duration::from_secs(24 * 60 * 60);

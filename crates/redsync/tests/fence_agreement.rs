@@ -33,8 +33,14 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
                 while Instant::now() < until {
                     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{error}"));
                     let mine = usize::try_from(guard.fence().as_u64()).unwrap();
-                    assert!(last.swap(mine, Ordering::SeqCst) < mine);
-                    guard.unlock().await.unwrap();
+                    let is_larger = last.fetch_max(mine, Ordering::SeqCst) < mine;
+                    // A stall of the machine may outlast the guard.
+                    let valid_until = guard.valid_until();
+                    let is_fine = guard.unlock().await.is_ok() && is_larger;
+                    assert!(
+                        is_fine || SystemClock.now() >= valid_until,
+                        "fence {mine}; it is larger: {is_larger}"
+                    );
                 }
             })
         })

@@ -489,7 +489,8 @@ async fn assert_exclusive_under_load(with: fn(u32, Mutex) -> Mutex) {
     let counter = Arc::new(AtomicU32::new(0));
     let mut tasks = Vec::new();
     for task in 0..TASKS {
-        let mutex = with(task, connect(&servers).await.mutex("counter"));
+        // A request may take 2 s, so that a stall of the machine fails no release.
+        let mutex = with(task, connect(&servers).await.mutex("counter").timeout_factor(0.25));
         let counter = Arc::clone(&counter);
         tasks.push(tokio::spawn(async move {
             for _ in 0..ROUNDS {

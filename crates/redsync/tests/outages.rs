@@ -11,7 +11,6 @@ use redsync::{Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 use tokio::time::timeout;
 
-const SECOND: Duration = Duration::from_secs(1);
 const EXPIRY: Duration = Duration::from_secs(3);
 
 /// Three fifths of the expiry: the first renewal and several retries fail.
@@ -165,14 +164,14 @@ async fn a_rolling_restart_loses_no_lock_and_admits_no_second_holder() {
 async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
     let servers = servers(3);
     let redsync = over(servers.iter().map(RedisServer::url));
-    let guard = redsync.mutex("name").expiry(SECOND).timeout_factor(0.5).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.5).lock().await.unwrap();
     // `lock` returns after two grants, and the guard needs those of the two other servers.
     for server in &servers {
         wait_until_repaired(server, &guard).await;
     }
     servers[1].kill();
     // The length of the outage.
-    tokio::time::sleep(SECOND).await;
+    tokio::time::sleep(EXPIRY).await;
 
     servers[1].restart();
 

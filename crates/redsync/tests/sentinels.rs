@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::support::DEADLINE;
-use crate::support::timing::lost_on_time;
+use crate::support::timing::{lost_on_time, timed_without_stalls};
 use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{RedisServer, Reply, Sentinels, wait_until};
@@ -337,10 +337,11 @@ async fn hung_sentinels_delay_no_lock() {
     sentinels.sentinels().iter().for_each(RedisServer::pause);
     let (began, mut slow) = (Instant::now(), 0);
     while began.elapsed() < Duration::from_secs(5) {
-        let asked = Instant::now();
-        redsync.mutex("name").timeout_factor(0.25).lock().await.unwrap().unlock().await.unwrap();
+        let mutex = redsync.mutex("name").timeout_factor(0.25);
+        let (took, ()) =
+            timed_without_stalls(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
         // A wait for the sentinels takes 200 ms.
-        slow += u32::from(asked.elapsed() > Duration::from_millis(180));
+        slow += u32::from(took > Duration::from_millis(180));
     }
     // The first may wait for them, and one more may be slow because the machine is busy.
     assert!(slow <= 2, "{slow} locks were delayed");
