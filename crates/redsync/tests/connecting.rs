@@ -478,9 +478,10 @@ async fn a_key_with_a_large_value_is_taken_and_breaks_one_connection_at_most() {
         warning.unwrap().trim().parse::<u64>().unwrap()
     };
     let before = connections();
+    let large = redsync.mutex("large").timeout_factor(0.25);
     for _ in 0..10 {
-        assert!(redsync.mutex("large").try_lock().await.unwrap().is_none());
-        assert!(redsync.mutex("large").fenced().try_lock().await.unwrap().is_none());
+        assert!(large.try_lock().await.unwrap().is_none());
+        assert!(large.clone().fenced().try_lock().await.unwrap().is_none());
     }
     assert!(
         redsync.inspect("large").await.unwrap().holder().is_some_and(|holder| holder.token().len() == 513)

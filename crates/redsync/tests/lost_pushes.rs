@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::support::timing::Stalls;
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
@@ -237,7 +238,7 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             let routes = Routes::open(nodes).await;
             let _guard = routes.hold("name").await;
             // The outage counts from when the first failed request was sent, which may be before the fault.
-            let began = std::time::Instant::now();
+            let (stalls, began) = (Stalls::measure(), std::time::Instant::now());
             let wait = routes.wait("name");
             routes.proxies[nodes - cut..].iter().for_each(fault);
             let locked = timeout(DEADLINE, wait).await;
@@ -247,7 +248,10 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             println!("{case}: after {took:?}: {error}");
             assert_eq!(error.kind(), ErrorKind::NoQuorum, "{case}: {error}");
             assert!(took >= EXPIRY, "{case}: after {took:?}");
-            assert!(took <= EXPIRY + RENEWAL_INTERVAL + 2 * MARGIN, "{case}: after {took:?}");
+            assert!(
+                took <= EXPIRY + RENEWAL_INTERVAL + 2 * MARGIN + stalls.total(),
+                "{case}: after {took:?}"
+            );
             assert_eq!(error.nodes().len(), nodes, "{case}: {error}");
             let addresses: Vec<String> = routes.proxies.iter().map(Proxy::address).collect();
             assert_contains(&error.to_string(), &addresses.iter().map(String::as_str).collect::<Vec<_>>());
