@@ -177,6 +177,14 @@ pub(crate) fn unsent(lock: &LockName, expiry: Duration) {
     );
 }
 
+/// The last runtime that used the client has ended, and `guards` are alive.
+pub(crate) fn last_runtime_ended(guards: usize) {
+    tracing::warn!(
+        guards,
+        "the runtime that renewed guards has ended; they are renewed again when redsync is next used in another",
+    );
+}
+
 /// A node was connected after `failures` failed attempts.
 #[cfg(feature = "redis")]
 pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {

@@ -42,8 +42,12 @@ impl<T> PerProcess<T> {
         Self { value: OnceLock::new(), of_child: OnceLock::new() }
     }
 
+    pub(crate) fn get(&self) -> Option<&T> {
+        self.after(forks()).get()
+    }
+
     pub(crate) fn get_or_init(&self, make: impl FnOnce() -> T) -> &T {
-        if let Some(value) = self.after(forks()).get() {
+        if let Some(value) = self.get() {
             return value;
         }
         // Records this process's id, so that a child can detect that the value belongs to its parent.

@@ -12,7 +12,7 @@ use crate::clock::{Clock, SystemClock, TokioClock, until};
 use crate::engine::Engine;
 use crate::engine::broadcast::Returned;
 use crate::engine::node_clocks::NodeClocks;
-use crate::engine::renew::Renewer;
+use crate::engine::renewer::Renewer;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, Operation};
 use crate::events::{self, RequestKind};
@@ -211,7 +211,10 @@ impl Redsync {
         }
         let guards = self.engine.renewer.guards();
         if guards > 0 {
-            tracing::warn!(guards, "redsync is shut down while guards are alive; they are renewed no more");
+            tracing::warn!(
+                guards,
+                "redsync is shut down while guards are alive; they are renewed no more, except under blocking work",
+            );
         }
         let end = self.engine.clock.now() + Self::SHUTDOWN_TIMEOUT;
         let done = async {

@@ -132,7 +132,7 @@ impl<F> Guards<F> {
     ///
     /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case, the result of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
-        self.run_here(work)
+        self.lost().run(work)
     }
 
     pub(super) fn run_and_release<T>(self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {

@@ -417,7 +417,7 @@ impl<F> Guard<F> {
     /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case, the result of `work` is
     /// dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        self.guard.run_here(work)
+        self.lost().run(work)
     }
 
     fn run_and_release<T>(self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {

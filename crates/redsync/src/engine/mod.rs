@@ -14,7 +14,7 @@
 //!
 //! # Renewal
 //!
-//! 1. The task of `runtime/scheduler.rs` wakes at the earliest deadline of all guards.
+//! 1. A task of the [`renewer`] wakes at the earliest deadline of all guards.
 //! 2. [`renew`] reports each guard whose validity has ended, and starts each renewal that is due.
 //! 3. [`extend`] sends it through [`broadcast`]. The replies move the guard's validity in [`state`].
 //!
@@ -46,6 +46,7 @@ pub(crate) mod node_clocks;
 pub(crate) mod queue;
 pub(crate) mod release;
 pub(crate) mod renew;
+pub(crate) mod renewer;
 pub(crate) mod rescue;
 pub(crate) mod state;
 pub(crate) mod waiters;
@@ -55,10 +56,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use crate::clock::Clock;
 use crate::engine::node_clocks::NodeClocks;
 use crate::engine::release::PendingReleases;
-use crate::engine::renew::Renewer;
+use crate::engine::renewer::Renewer;
 use crate::engine::rescue::Rescues;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
@@ -80,7 +83,7 @@ pub(crate) struct Engine {
     pub(crate) tasks: TaskTracker,
     pub(crate) pending_releases: Arc<PendingReleases>,
     pub(crate) rescues: Arc<Rescues>,
-    pub(crate) renewer: Renewer,
+    pub(crate) renewer: Arc<Renewer>,
     /// The name of this process's channel on the nodes.
     pub(crate) client: ClientId,
     pub(crate) node_clocks: NodeClocks,
@@ -91,24 +94,18 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Begins a public call, and returns the current time. Fails outside of a tokio runtime. Restarts the
-    /// renewal task if it has stalled or ended.
+    /// Begins a public call, and returns the current time. Fails outside of a tokio runtime. From now on, the
+    /// caller's runtime takes part in renewing all guards.
     pub(crate) fn begin_call(&self) -> Result<Instant, Error> {
-        match self.tasks.remember_runtime() {
-            true => {
-                if !self.is_described.load(Ordering::Relaxed)
-                    && !self.is_described.swap(true, Ordering::Relaxed)
-                {
-                    events::describe(&self.nodes);
-                }
-                let now = self.clock.now();
-                self.ensure_renewing(now);
-                Ok(now)
-            }
-            false => Err(Error::Runtime {
-                reason: "redsync works inside a tokio runtime; without one, use redsync::blocking".into(),
-            }),
+        let Ok(current) = Handle::try_current() else {
+            let reason = "redsync works inside a tokio runtime; without one, use redsync::blocking";
+            return Err(Error::Runtime { reason: reason.into() });
+        };
+        if !self.is_described.load(Ordering::Relaxed) && !self.is_described.swap(true, Ordering::Relaxed) {
+            events::describe(&self.nodes);
         }
+        self.renewer.serve_in(self.tasks.runtime_for(&current));
+        Ok(self.clock.now())
     }
 
     /// Runs the `rest` of a call in the background. Unless it `is_urgent`, it starts a few milliseconds later
@@ -152,8 +149,8 @@ impl Engine {
         0..self.nodes.len()
     }
 
-    /// Makes sure that a task renews the guards, if there is a runtime.
-    pub(crate) fn ensure_renewing(&self, now: Instant) {
-        self.renewer.ensure_running(|| self.tasks.runtime(), now);
+    /// Makes the caller's runtime take part in renewing all guards, if there is one.
+    pub(crate) fn ensure_renewing(&self) {
+        self.tasks.runtime().inspect(|runtime| self.renewer.serve_in(runtime));
     }
 }

@@ -11,7 +11,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, until};
@@ -561,7 +560,7 @@ impl Job for Heartbeat {
         }
     }
 
-    fn abandon(&mut self, _former: Option<Handle>) {
+    fn abandon(&mut self) {
         // A waiter in another runtime restarts the task there when it wakes.
         self.queue.wake_all();
     }

@@ -1,242 +1,22 @@
-//! Renews guards and reports their loss (protocol §8).
+//! The renewal of one guard, and the report of its loss (protocol §8).
 //!
-//! The [`Renewer`] keeps all guards in one map, ordered by their next deadline: a renewal or the end of the
-//! validity. One task sleeps until the first deadline, spawns a [`Renewal`] for each guard that is due, and
-//! wakes the tasks that wait for a lost guard. A guard's validity depends only on its leases and the clock,
-//! so it ends on time even if that task never runs.
+//! Each guard plans its next renewal. The [`renewer`](super::renewer) asks it at that time what is due, and
+//! spawns a [`Renewal`], which plans the next one when it ends. Tasks that wait for the loss register their
+//! wakers here.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
 use rand::RngExt;
-use tokio::runtime::Handle;
 
-use crate::clock::Clock;
 use crate::engine::caller::Caller;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, Lost, NodeError, Operation};
 use crate::events;
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
-use crate::runtime::scheduler::{Job, Scheduler};
-use crate::runtime::spare::spare_runtime;
-use crate::runtime::tasks::{Running, TaskCount};
-use crate::sync::Mutex;
-
-/// The deadlines of all guards of one [`Redsync`](crate::Redsync), and the task that serves them.
-pub(crate) struct Renewer(Arc<Shared>);
-
-impl Renewer {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let deadlines = Deadlines { guards: BTreeMap::new(), last_number: 0 };
-        Self(Arc::new(Shared {
-            clock,
-            scheduler: Scheduler::off_workers(RENEWER_STALL_TIMEOUT),
-            deadlines: Mutex::new(deadlines),
-            renewals: Arc::default(),
-            is_shut_down: AtomicBool::new(false),
-        }))
-    }
-
-    /// Schedules `guard` for its next deadline.
-    pub(crate) fn add(&self, guard: &Arc<TokenState>) {
-        self.schedule(guard, |_| true);
-    }
-
-    /// Call this when the next deadline of `guard` has changed. Does nothing if the guard is not scheduled.
-    pub(crate) fn reschedule(&self, guard: &Arc<TokenState>) {
-        self.schedule(guard, |previous| previous.is_some());
-    }
-
-    fn schedule(&self, guard: &Arc<TokenState>, is_wanted: impl FnOnce(Option<Deadline>) -> bool) {
-        let mut deadlines = self.0.deadlines.lock();
-        let was_empty = deadlines.guards.is_empty();
-        let mut inner = guard.lock();
-        if !is_wanted(inner.deadline) {
-            return;
-        }
-        if let Some(previous) = inner.deadline.take() {
-            deadlines.guards.remove(&previous);
-        }
-        deadlines.last_number += 1;
-        let deadline = Deadline { at: inner.next_deadline(), number: deadlines.last_number };
-        deadlines.guards.insert(deadline, Arc::clone(guard));
-        inner.deadline = Some(deadline);
-        drop(inner);
-        // Otherwise the task wakes for an earlier deadline, and finds this one then.
-        let is_first = was_empty || deadlines.guards.keys().next() == Some(&deadline);
-        drop(deadlines);
-        if was_empty {
-            self.0.scheduler.set_idle();
-        }
-        if is_first {
-            self.0.scheduler.wake_at(deadline.at);
-        }
-    }
-
-    /// Unschedules `guard`. Returns whether it was scheduled.
-    pub(crate) fn remove(&self, guard: &TokenState) -> bool {
-        let mut deadlines = self.0.deadlines.lock();
-        let deadline = guard.lock().deadline.take();
-        deadline.and_then(|deadline| deadlines.guards.remove(&deadline)).is_some()
-    }
-
-    /// Makes sure that a task serves the deadlines. Spawns one in `runtime` if there is none, or if it has stalled.
-    pub(crate) fn ensure_running(&self, runtime: impl FnOnce() -> Option<Handle>, now: Instant) {
-        if self.0.deadlines.lock().guards.is_empty() {
-            return;
-        }
-        let runtime = runtime();
-        if !self.0.scheduler.is_running_for(runtime.as_ref().map(Handle::id), now)
-            && let Some(runtime) = runtime
-        {
-            self.0.scheduler.start(Arc::clone(&self.0), &runtime);
-        }
-    }
-
-    /// Stops starting renewals. Losses are still reported.
-    pub(crate) fn shut_down(&self) {
-        self.0.is_shut_down.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_shut_down(&self) -> bool {
-        self.0.is_shut_down.load(Ordering::SeqCst)
-    }
-
-    /// Completes when no renewal is under way.
-    pub(crate) async fn drain(&self) {
-        self.0.renewals.none_running().await;
-    }
-
-    /// True if `predicate` holds for some guard. Scans all guards.
-    pub(crate) fn any(&self, predicate: impl Fn(&TokenState) -> bool) -> bool {
-        self.0.deadlines.lock().guards.values().any(|guard| predicate(guard))
-    }
-
-    pub(crate) fn guards(&self) -> usize {
-        self.0.deadlines.lock().guards.len()
-    }
-}
-
-impl fmt::Debug for Renewer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Renewer({} guards)", self.0.deadlines.lock().guards.len())
-    }
-}
-
-struct Shared {
-    clock: Arc<dyn Clock>,
-    scheduler: Scheduler,
-    deadlines: Mutex<Deadlines>,
-    renewals: Arc<TaskCount>,
-    /// True if guards are no longer renewed.
-    is_shut_down: AtomicBool,
-}
-
-impl Shared {
-    /// The spare runtime, if a blocking thread works under one of the guards. Such a thread outlives its runtime's tasks.
-    fn spare_runtime(&self) -> Option<&'static Handle> {
-        let is_needed = self.deadlines.lock().guards.values().any(|guard| guard.lock().renewal.is_on_thread);
-        is_needed.then(spare_runtime).flatten()
-    }
-}
-
-impl Job for Arc<Shared> {
-    fn scheduler(&self) -> &Scheduler {
-        &self.scheduler
-    }
-
-    fn clock(&self) -> &Arc<dyn Clock> {
-        &self.clock
-    }
-
-    fn run_due(&mut self, now: Instant) -> Option<Instant> {
-        let (mut renewals, mut lost) = (Vec::new(), Vec::new());
-        let next = {
-            let mut deadlines = self.deadlines.lock();
-            let soon = Deadline { at: now + COALESCE_WINDOW, number: u64::MAX };
-            // Collected first, because a guard that is put back may be due again at the same time.
-            let due: Vec<Deadline> = deadlines.guards.range(..=soon).map(|(deadline, _)| *deadline).collect();
-            for deadline in due {
-                let Some(guard) = deadlines.guards.remove(&deadline) else { continue };
-                let due = guard.due(now, COALESCE_WINDOW);
-                if due == Due::Loss {
-                    guard.lock().deadline = None;
-                    lost.push(PendingLoss(guard));
-                    continue;
-                }
-                if due == Due::Renewal {
-                    renewals.push(Running::begin(&self.renewals).during(Arc::clone(&guard).renew()));
-                }
-                // The guard stays scheduled, because its validity may end before the renewal succeeds.
-                let mut inner = guard.lock();
-                let next = Deadline { at: inner.next_deadline(), ..deadline };
-                inner.deadline = Some(next);
-                drop(inner);
-                deadlines.guards.insert(next, guard);
-            }
-            deadlines.guards.keys().next().map(|deadline| deadline.at)
-        };
-        // SAFETY RULE (protocol §8): a loss is signalled on time. Waking the tasks that must stop working
-        // comes first.
-        lost.iter().for_each(|PendingLoss(guard)| guard.wake_loss_waiters());
-        for renewal in renewals {
-            tokio::spawn(renewal);
-        }
-        if !lost.is_empty() {
-            // Reported last and in a task of its own, because the program's `on_lost` may block the worker.
-            tokio::spawn(async move { drop(lost) });
-        }
-        next
-    }
-
-    fn abandon(&mut self, previous: Option<Handle>) {
-        let guards: Vec<Arc<TokenState>> = self.deadlines.lock().guards.values().cloned().collect();
-        if guards.is_empty() {
-            return;
-        }
-        // The spare runtime comes first: a runtime that stalled earlier may run again, but need not.
-        match self.spare_runtime().or(previous.as_ref()) {
-            Some(runtime) => _ = self.scheduler.start(Self::clone(self), runtime),
-            None => tracing::warn!(
-                guards = guards.len(),
-                "the runtime that renewed guards has ended; they are renewed again when redsync is next used in another",
-            ),
-        }
-        // A task that waits for a loss in another runtime restarts the renewer there when it wakes.
-        guards.iter().for_each(|guard| guard.wake_loss_waiters());
-    }
-
-    fn never_started(&mut self) {
-        // Wakes no task: one without a runtime would restart the renewer in the ended one, in a loop.
-        if let Some(spare) = self.spare_runtime() {
-            self.scheduler.start(Self::clone(self), spare);
-        }
-    }
-}
-
-struct Deadlines {
-    guards: BTreeMap<Deadline, Arc<TokenState>>,
-    last_number: u64,
-}
-
-/// A guard's key in [`Deadlines`]. The number makes it unique.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Deadline {
-    at: Instant,
-    number: u64,
-}
-
-impl Deadline {
-    pub(crate) const fn at(self) -> Instant {
-        self.at
-    }
-}
 
 /// A lost guard that is not reported yet. Dropping this reports it, so the report survives the end of a
 /// runtime.
@@ -259,7 +39,6 @@ impl TokenState {
             self.plan_renewal(&mut inner, now);
         }
         self.engine.renewer.add(self);
-        self.engine.ensure_renewing(now);
     }
 
     /// Gives the guards of one `caller` the same schedule, so that their renewals are sent in one batch.
@@ -328,24 +107,28 @@ impl TokenState {
     pub(crate) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner { leases, renewal, .. } = &mut *self.lock();
         // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result of a request.
-        let left = leases.valid_until().map(|end| end.saturating_since(now));
-        let Some(left) = left.filter(|left| !left.is_zero()) else { return Due::Loss };
+        let Some(end) = leases.valid_until().filter(|end| now < *end) else { return Due::Loss };
         // Without this cap, a guard with an expiry of a few milliseconds would be renewed in a busy loop.
-        let early = early.min(left / 16);
+        let early = early.min(end.saturating_since(now) / 16);
         let is_due = match renewal.in_flight {
             // A renewal that stalled with its runtime does not prevent others.
             Some((_, until)) => until <= now,
             None => renewal.renew_at.is_some_and(|at| at <= now + early),
         };
-        if is_due {
-            renewal.renew_at = None;
-            renewal.in_flight = None;
-        }
-        if !is_due || self.engine.renewer.is_shut_down() {
+        if !is_due {
             return Due::Nothing;
         }
+        (renewal.renew_at, renewal.in_flight) = (None, None);
+        if self.engine.renewer.is_shut_down() {
+            // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until it returns.
+            // Its signal ends as if renewal had stopped.
+            if renewal.threads == 0 {
+                return Due::Nothing;
+            }
+            renewal.stop_at.get_or_insert(end);
+        }
         renewal.last_number = renewal.last_number.wrapping_add(1);
-        let at_most = self.config.timing.timeout * 2 + RENEWER_STALL_TIMEOUT;
+        let at_most = self.config.timing.timeout * 2 + STALL_TIMEOUT;
         renewal.in_flight = Some((renewal.last_number, now + at_most));
         Due::Renewal
     }
@@ -446,15 +229,11 @@ impl TokenState {
         (!is_as_planned).then(|| leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
     }
 
-    /// Returns when a task that waits for the loss must check again: at the end of the validity, or earlier
-    /// to detect a stalled renewer. `None` if the client does not hold the lock at `now`.
-    pub(crate) fn next_check(&self, now: Instant) -> Option<Instant> {
-        let Inner { leases, deadline, .. } = &mut *self.lock();
-        if leases.standing(now) != Standing::Held {
-            return None;
-        }
-        let end = leases.valid_until().unwrap_or_default();
-        Some(deadline.map_or(end, |deadline| (deadline.at().max(now) + RENEWER_STALL_TIMEOUT).min(end)))
+    /// Until when work under the guard may go on, unless a renewal succeeds. `None` if it must stop at `now`.
+    pub(crate) fn may_work_until(&self, now: Instant) -> Option<Instant> {
+        let Inner { leases, renewal, .. } = &mut *self.lock();
+        let is_held = leases.standing(now) == Standing::Held;
+        renewal.stop_at.into_iter().chain(leases.valid_until()).min().filter(|end| is_held && now < *end)
     }
 
     /// Registers `waker` for [`wake_loss_waiters`](Self::wake_loss_waiters), and returns its key. With the
@@ -504,10 +283,8 @@ impl TokenState {
         self.lock().renewal.caller = caller;
     }
 
-    /// Records that a blocking thread has the guard. It is renewed even while its runtime ends.
-    pub(crate) fn move_to_thread(&self) {
-        let renewal = &mut self.lock().renewal;
-        (renewal.caller, renewal.is_on_thread) = (Caller::NONE, true);
+    pub(super) fn is_on_thread(&self) -> bool {
+        self.lock().renewal.threads > 0
     }
 
     /// True if `caller` acquired this guard of the lock `name` and it is still valid.
@@ -528,6 +305,25 @@ impl TokenState {
     /// When the caller got the guard.
     pub(super) fn held_since(&self) -> Instant {
         self.lock().renewal.since
+    }
+}
+
+/// Exists while a thread works under a guard. The guard is then renewed even through a shutdown, and through
+/// the end of its runtime.
+pub(crate) struct ThreadAtWork(Arc<TokenState>);
+
+impl ThreadAtWork {
+    pub(crate) fn under(state: Arc<TokenState>) -> Self {
+        state.lock().renewal.threads += 1;
+        // The runtime may have ended since the lock was acquired.
+        state.engine.ensure_renewing();
+        Self(state)
+    }
+}
+
+impl Drop for ThreadAtWork {
+    fn drop(&mut self) {
+        self.0.lock().renewal.threads -= 1;
     }
 }
 
@@ -557,8 +353,10 @@ pub(super) struct RenewalState {
     /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one for each
     /// renewal.
     jitter: Option<u8>,
-    /// True if the guard was given to a blocking thread.
-    is_on_thread: bool,
+    /// How many threads work under the guard.
+    threads: u32,
+    /// After a shutdown: when the signals tell these threads to stop.
+    stop_at: Option<Instant>,
     /// The error of the last extension, if it failed.
     last_error: Option<Arc<Error>>,
 }
@@ -574,7 +372,8 @@ impl RenewalState {
             since: Instant::from_nanos(0),
             caller: Caller::NONE,
             jitter: None,
-            is_on_thread: false,
+            threads: 0,
+            stop_at: None,
             last_error: None,
         }
     }
@@ -675,11 +474,8 @@ pub(super) struct LossWakers {
     wakers: Vec<(u64, Waker)>,
 }
 
-/// How late the renewer's task may be before its runtime counts as stalled.
-pub(crate) const RENEWER_STALL_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// Deadlines that are this close are served together. That saves wake-ups, and the requests share their writes.
-const COALESCE_WINDOW: Duration = Duration::from_millis(5);
+/// How long after its time-outs a renewal counts as stalled with its runtime.
+const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The delay after a failed renewal is an eighth of the remaining time, within these bounds, less a jitter of
 /// up to 50 %.

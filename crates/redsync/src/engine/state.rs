@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::clock::until;
 use crate::engine::Engine;
-use crate::engine::renew::{Deadline, LossWakers, RenewalState};
+use crate::engine::renew::{LossWakers, RenewalState};
+use crate::engine::renewer::Deadline;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError};
 use crate::events;

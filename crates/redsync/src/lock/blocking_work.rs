@@ -9,15 +9,12 @@ use crate::runtime::tasks::start_thread;
 
 /// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic in `work` resumes in the caller.
 ///
-/// `lost` is the loss signal of `held`. A task awaits it, and so moves the renewal to this runtime if another one stalls.
-///
 /// Cancel safe: `work` goes on, and `held` is dropped after it.
 pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
     held: H,
-    lost: impl Future<Output = Lost> + Send + 'static,
     work: impl FnOnce(&H) -> Result<T, Lost> + Send + 'static,
 ) -> Result<(H, T), Error> {
-    let thread = start_thread(move || work(&held).map(|output| (held, output)), lost);
+    let thread = start_thread(move || work(&held).map(|output| (held, output)));
     match thread.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => Ok(done?),
         Err(Ok(panic)) => resume_unwind(panic),

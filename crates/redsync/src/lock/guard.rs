@@ -13,7 +13,9 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::clock::until;
+use crate::engine::caller::Caller;
 use crate::engine::release::MinimumHold;
+use crate::engine::renew::ThreadAtWork;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;
@@ -239,14 +241,6 @@ impl<F> Guard<F> {
         Ok(output)
     }
 
-    /// Calls `work` on this thread if the guard is exclusive, and checks again when it returns.
-    pub(crate) fn run_here<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        let lost = self.lost();
-        lost.check()?;
-        let output = work(&lost);
-        lost.check().map(|()| output)
-    }
-
     /// Calls `work` on a thread that may block and that owns the guard meanwhile.
     pub(crate) async fn run_on_thread<T: Send + 'static>(
         self,
@@ -255,9 +249,8 @@ impl<F> Guard<F> {
     where
         F: MaybeFence,
     {
-        self.move_to_thread();
-        let lost = self.lost();
-        on_thread(self, lost, |guard| guard.run_here(work)).await
+        let at_work = self.move_to_thread();
+        on_thread(self, |guard| (guard.lost().run(work), at_work).0).await
     }
 
     pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(
@@ -274,8 +267,9 @@ impl<F> Guard<F> {
 
     /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is then not reported as
     /// waiting for itself.
-    pub(crate) fn move_to_thread(&self) {
-        self.state.move_to_thread();
+    pub(crate) fn move_to_thread(&self) -> ThreadAtWork {
+        self.state.belongs_to(Caller::NONE);
+        ThreadAtWork::under(self.state())
     }
 
     /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use crate::clock::Sleep;
+use crate::engine::renew::ThreadAtWork;
 use crate::engine::state::TokenState;
 use crate::error::Lost;
 use crate::protocol::Instant;
-use crate::protocol::leases::Standing;
 use crate::sync::Mutex;
 
 /// Completes when its guard is no longer exclusive. [`Guard::lost`](crate::Guard::lost) returns it.
@@ -43,7 +43,7 @@ impl LostSignal {
 
     /// True if the guard is exclusive now. No request is sent.
     pub fn is_valid(&self) -> bool {
-        self.state.standing() == Standing::Held
+        self.state.may_work_until(self.state.engine.clock.now()).is_some()
     }
 
     /// As [`is_valid`](LostSignal::is_valid), for use with `?` before a step that must not happen twice.
@@ -57,6 +57,18 @@ impl LostSignal {
             false => Err(self.state.lost()),
         }
     }
+
+    /// Calls `work` on this thread if the guard is exclusive, and checks again when it returns.
+    pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
+        let _at_work = self.thread_at_work();
+        self.check()?;
+        let output = work(self);
+        self.check().map(|()| output)
+    }
+
+    pub(crate) fn thread_at_work(&self) -> ThreadAtWork {
+        ThreadAtWork::under(Arc::clone(&self.state))
+    }
 }
 
 impl Future for LostSignal {
@@ -67,11 +79,8 @@ impl Future for LostSignal {
         // Registers the waker before it checks the guard, so that it does not miss a loss in between.
         signal.key = Some(signal.state.listen(signal.key, context.waker()));
         let (engine, sleeping) = (&signal.state.engine, signal.sleeping.get_mut());
-        loop {
-            let now = engine.clock.now();
-            // If the renewer's runtime has ended or stalled, this moves renewal to the current runtime.
-            engine.ensure_renewing(now);
-            let Some(check_at) = signal.state.next_check(now) else { break };
+        engine.ensure_renewing();
+        while let Some(check_at) = signal.state.may_work_until(engine.clock.now()) {
             // Replaces the timer only if the deadline has moved earlier. A timer that fires too early just causes another check.
             sleeping.take_if(|(until, _)| *until > check_at);
             let (_, sleep) = sleeping.get_or_insert_with(|| (check_at, engine.clock.sleep_until(check_at)));

@@ -129,9 +129,8 @@ impl<F> Guards<F> {
     where
         F: MaybeFence,
     {
-        self.iter().for_each(Guard::move_to_thread);
-        let lost = self.lost();
-        let (guards, output) = on_thread(self, lost, |guards| guards.run_here(work)).await?;
+        let at_work: Vec<_> = self.iter().map(Guard::move_to_thread).collect();
+        let (guards, output) = on_thread(self, |guards| (guards.lost().run(work), at_work).0).await?;
         _ = guards.unlock().await.inspect_err(events::done_unreleased);
         Ok(output)
     }
@@ -171,14 +170,6 @@ macro_rules! guards_methods {
         impl<F> Guards<F> {
             pub(crate) fn into_vec(mut self) -> Vec<Guard<F>> {
                 std::mem::take(&mut self.guards)
-            }
-
-            /// Calls `work` on this thread if all locks are exclusive, and checks again when it returns.
-            fn run_here<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
-                let lost = self.lost();
-                lost.check()?;
-                let output = work(&lost);
-                lost.check().map(|()| output)
             }
 
             /// The guards of the single locks, in the order of their names.
@@ -303,6 +294,14 @@ impl LostSignals {
     /// [`Lost`] when one of the guards is no longer exclusive.
     pub fn check(&self) -> Result<(), Lost> {
         first_cause(self.0.iter().filter_map(|signal| signal.check().err())).map_or(Ok(()), Err)
+    }
+
+    /// Calls `work` on this thread if all guards are exclusive, and checks again when it returns.
+    pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
+        let _at_work: Vec<_> = self.0.iter().map(LostSignal::thread_at_work).collect();
+        self.check()?;
+        let output = work(self);
+        self.check().map(|()| output)
     }
 }
 

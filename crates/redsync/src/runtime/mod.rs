@@ -2,6 +2,7 @@
 //! counts short tasks, [`scheduler`] keeps a task with deadlines running, and [`spare`] is the runtime of
 //! last resort. Nothing here knows what a lock is.
 
+pub(crate) mod off_worker;
 pub(crate) mod scheduler;
 pub(crate) mod spare;
 pub(crate) mod tasks;

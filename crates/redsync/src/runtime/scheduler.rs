@@ -7,16 +7,13 @@
 //! its own.
 
 use std::future::{Future, pending};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::{self, Handle, RuntimeFlavor};
+use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, Instant};
-use crate::fork::PerProcess;
 use crate::sync::Mutex;
 
 /// Work with deadlines. One task at a time does it.
@@ -36,12 +33,8 @@ pub(crate) trait Job: Send + 'static {
     /// Called first if this task replaces one that stalled, or that ended with its runtime.
     fn take_over(&mut self, _now: Instant) {}
 
-    /// Called when the runtime ends before the work does. `previous` is the stalled runtime that this task
-    /// took over from.
-    fn abandon(&mut self, previous: Option<Handle>);
-
-    /// Called when the runtime ends before the task has run at all, and no other task is on time.
-    fn never_started(&mut self) {}
+    /// Called when the runtime ends before the work does.
+    fn abandon(&mut self);
 }
 
 /// Spawns, wakes and replaces the task of one [`Job`].
@@ -49,43 +42,17 @@ pub(crate) trait Job: Send + 'static {
 pub(crate) struct Scheduler {
     /// How late a task may be before it counts as stalled.
     stall_timeout: Duration,
-    /// True if the task is spawned and woken through [`run_off_worker`].
-    is_off_worker: bool,
-    /// How long an idle task waits for new work. Without this, a program that locks in a loop would spawn a
-    /// task for each lock.
-    linger: Duration,
     tasks: Mutex<Tasks>,
 }
 
 impl Scheduler {
-    /// For callers that await right after they wake the task, so that their worker is free to run it.
     pub(crate) fn new(stall_timeout: Duration) -> Self {
-        Self { stall_timeout, is_off_worker: false, linger: Duration::ZERO, tasks: Mutex::default() }
-    }
-
-    /// For callers that may compute for a long time after they wake the task. The task also lingers when it
-    /// is idle.
-    pub(crate) fn off_workers(stall_timeout: Duration) -> Self {
-        Self { is_off_worker: true, linger: LINGER, ..Self::new(stall_timeout) }
+        Self { stall_timeout, tasks: Mutex::default() }
     }
 
     /// True if a task does the work and is not stalled.
     pub(crate) fn is_running(&self, now: Instant) -> bool {
         self.tasks.lock().is_running(now, self.stall_timeout)
-    }
-
-    /// Like [`is_running`](Self::is_running), for a caller with new work in the runtime `id`. Dismisses an
-    /// idle task of another runtime.
-    pub(crate) fn is_running_for(&self, id: Option<runtime::Id>, now: Instant) -> bool {
-        let mut tasks = self.tasks.lock();
-        if let Some(idle) = tasks.current.as_mut().filter(|current| current.is_idle) {
-            match id == Some(idle.runtime.id()) {
-                true => idle.is_idle = false,
-                // That task ends at its next pass.
-                false => tasks.current = None,
-            }
-        }
-        tasks.is_running(now, self.stall_timeout)
     }
 
     /// True if a task exists, even if it is stalled or has not started yet.
@@ -94,29 +61,21 @@ impl Scheduler {
         tasks.current.is_some() || !tasks.spawned.is_empty()
     }
 
-    /// Records that the job had no work until now. Call this before [`is_running_for`](Self::is_running_for).
-    pub(crate) fn set_idle(&self) {
-        if let Some(current) = &mut self.tasks.lock().current {
-            current.is_idle = true;
-        }
-    }
-
     /// Makes the task run a pass no later than `at`. Call this after setting a deadline.
     pub(crate) fn wake_at(&self, at: Instant) {
         let mut tasks = self.tasks.lock();
         tasks.earliest_request = Some(tasks.earliest_request.map_or(at, |earliest| earliest.min(at)));
         let Some(current) = tasks.current.as_mut().filter(|current| at < current.wakes_at) else { return };
         current.wakes_at = at;
-        let (runtime, wake_up) = (current.runtime.clone(), Arc::clone(&current.wake_up));
+        let wake_up = Arc::clone(&current.wake_up);
         drop(tasks);
-        self.dispatch(&runtime, move || wake_up.notify_one());
+        wake_up.notify_one();
     }
 
     /// Spawns a task for `job` in `runtime`. When it first runs, it takes over unless the current task has
     /// recovered.
     ///
-    /// Returns false if no task does the work because `runtime` has ended. A scheduler from
-    /// [`off_workers`](Self::off_workers) spawns asynchronously, so it may still return true then.
+    /// Returns false if no task does the work because `runtime` has ended.
     pub(crate) fn start(&self, job: impl Job, runtime: &Handle) -> bool {
         let (id, now) = (runtime.id(), job.clock().now());
         let number = {
@@ -129,18 +88,10 @@ impl Scheduler {
             tasks.spawned.push((number, id));
             number
         };
-        let (task, handle) = (Task { job, number, has_started: false }, runtime.clone());
         // A runtime that has ended drops the task at once, and the task takes itself off the list.
-        self.dispatch(runtime, move || drop(handle.spawn(task.run())));
+        runtime.spawn(Task { job, number }.run());
         let tasks = self.tasks.lock();
         tasks.is_spawned_in(id) || tasks.is_running(now, self.stall_timeout)
-    }
-
-    fn dispatch(&self, runtime: &Handle, wake: impl FnOnce() + Send + 'static) {
-        match self.is_off_worker {
-            true => run_off_worker(runtime, wake),
-            false => wake(),
-        }
     }
 
     /// Makes the newly started `task` the current one, unless another is running on time.
@@ -150,20 +101,10 @@ impl Scheduler {
         if tasks.is_running(now, self.stall_timeout) {
             return Start::Unnecessary;
         }
-        let (runtime, wake_up) = (Handle::current(), Arc::<Notify>::default());
-        let stalled = tasks.current.take();
+        let (number, wake_up) = (task.number, Arc::<Notify>::default());
+        let stalled =
+            tasks.current.replace(CurrentTask { number, wakes_at: now, wake_up: Arc::clone(&wake_up) });
         let takes_over = std::mem::take(&mut tasks.is_abandoned) || stalled.is_some();
-        let previous =
-            stalled.map(|stalled| stalled.runtime).filter(|previous| previous.id() != runtime.id());
-        let (number, wakes_at) = (task.number, now);
-        tasks.current = Some(CurrentTask {
-            number,
-            runtime,
-            previous,
-            wakes_at,
-            is_idle: false,
-            wake_up: Arc::clone(&wake_up),
-        });
         match takes_over {
             true => Start::TakesOver(wake_up),
             false => Start::First(wake_up),
@@ -181,15 +122,12 @@ impl Scheduler {
         true
     }
 
-    /// Ends the pass that began at `now` and found the deadline `next`. Returns when the task wakes again, or
-    /// `None` if it ends.
-    fn end_pass(&self, number: u64, now: Instant, next: Option<Instant>) -> Option<Instant> {
+    /// Ends the pass that found the deadline `next`. Returns when the task wakes again, or `None` if it ends.
+    fn end_pass(&self, number: u64, next: Option<Instant>) -> Option<Instant> {
         let mut tasks = self.tasks.lock();
         // The pass may have missed deadlines that were set while it ran.
         let next = next.into_iter().chain(tasks.earliest_request).min();
         let current = tasks.current.as_mut().filter(|current| current.number == number)?;
-        let has_waited = std::mem::replace(&mut current.is_idle, next.is_none());
-        let next = next.or_else(|| (!has_waited && !self.linger.is_zero()).then(|| now + self.linger));
         match next {
             Some(next) => current.wakes_at = next,
             None => tasks.current = None,
@@ -233,13 +171,7 @@ impl Tasks {
 #[derive(Debug)]
 struct CurrentTask {
     number: u64,
-    runtime: Handle,
-    /// The stalled runtime that the task took the work over from.
-    previous: Option<Handle>,
     wakes_at: Instant,
-    /// True if the job ran out of work. An idle task is trusted only by callers in its own runtime, because
-    /// that runtime may have stopped running without any deadline showing it.
-    is_idle: bool,
     /// Signals an earlier deadline. Each task has its own, because a stalled task must not consume the
     /// wake-up of its successor.
     wake_up: Arc<Notify>,
@@ -248,12 +180,10 @@ struct CurrentTask {
 struct Task<J: Job> {
     job: J,
     number: u64,
-    has_started: bool,
 }
 
 impl<J: Job> Task<J> {
     async fn run(mut self) {
-        self.has_started = true;
         let clock = Arc::clone(self.job.clock());
         let wake_up = match self.job.scheduler().begin(&self, clock.now()) {
             Start::First(wake_up) => wake_up,
@@ -269,7 +199,7 @@ impl<J: Job> Task<J> {
                 return;
             }
             let next = self.job.run_due(now);
-            let Some(next) = self.job.scheduler().end_pass(self.number, now, next) else { return };
+            let Some(next) = self.job.scheduler().end_pass(self.number, next) else { return };
             tokio::select! {
                 biased;
                 () = self.job.wait_for_event() => {}
@@ -282,12 +212,8 @@ impl<J: Job> Task<J> {
 
 impl<J: Job> Drop for Task<J> {
     fn drop(&mut self) {
-        match self.job.scheduler().end(self.number) {
-            Some(ended) => self.job.abandon(ended.previous),
-            None if !self.has_started && !self.job.scheduler().is_running(self.job.clock().now()) => {
-                self.job.never_started();
-            }
-            None => {}
+        if self.job.scheduler().end(self.number).is_some() {
+            self.job.abandon();
         }
     }
 }
@@ -298,51 +224,6 @@ enum Start {
     TakesOver(Arc<Notify>),
     Unnecessary,
 }
-
-/// Runs `wake`, which spawns or wakes a task of `runtime`, on a thread that is not one of its workers.
-///
-/// A task that a worker spawns or wakes goes into that worker's LIFO slot, from which other workers cannot
-/// steal. It runs only when the worker's current task yields, so a handler that computes for a second would
-/// delay all renewals. From any other thread, the task goes into the queue that all workers serve.
-pub(crate) fn run_off_worker(runtime: &Handle, wake: impl FnOnce() + Send + 'static) {
-    // A current-thread runtime has no other worker that could run the task.
-    let has_workers = !matches!(runtime.runtime_flavor(), RuntimeFlavor::CurrentThread);
-    match has_workers.then(|| WAKES.get_or_init(start_wake_thread).as_ref()).flatten() {
-        // The thread has ended, and the channel gives the closure back.
-        Some(wakes) => {
-            if let Err(mpsc::SendError(wake)) = wakes.send(Box::new(wake)) {
-                wake();
-            }
-        }
-        None => wake(),
-    }
-}
-
-fn start_wake_thread() -> Option<mpsc::Sender<Wake>> {
-    let (sender, wakes) = mpsc::channel::<Wake>();
-    let serve = move || {
-        for wake in wakes {
-            // A waker that panics must not end the thread.
-            let _ = catch_unwind(AssertUnwindSafe(wake));
-        }
-    };
-    thread::Builder::new()
-        .name("redsync-keeper".into())
-        .stack_size(STACK_SIZE)
-        .spawn(serve)
-        .ok()
-        .map(|_| sender)
-}
-
-type Wake = Box<dyn FnOnce() + Send>;
-
-/// The channel to the process's one wake thread. `None` if the system refuses a thread.
-static WAKES: PerProcess<Option<mpsc::Sender<Wake>>> = PerProcess::new();
-
-const LINGER: Duration = Duration::from_secs(1);
-
-/// The wake thread only puts tasks into queues, so a small stack is enough.
-const STACK_SIZE: usize = 256 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -384,7 +265,7 @@ mod tests {
             deadlines.first().copied()
         }
 
-        fn abandon(&mut self, _former: Option<Handle>) {}
+        fn abandon(&mut self) {}
     }
 
     impl Recorder {

@@ -45,11 +45,11 @@ impl TaskTracker {
         let _ = self.pinned.set(runtime);
     }
 
-    /// Remembers the caller's runtime for tasks that are spawned outside of any. Returns false if there is none.
-    pub(crate) fn remember_runtime(&self) -> bool {
-        let Ok(current) = Handle::try_current() else { return false };
-        self.first.get_or_init(|| current);
-        true
+    /// Returns the runtime for the tasks of a caller in `current`. Remembers the first such runtime for tasks
+    /// that are spawned outside of any.
+    pub(crate) fn runtime_for<'a>(&'a self, current: &'a Handle) -> &'a Handle {
+        self.first.get_or_init(|| current.clone());
+        self.pinned.get().unwrap_or(current)
     }
 
     /// Runs `task` in the background. Drops it if there is no runtime.
@@ -107,13 +107,7 @@ impl fmt::Debug for TaskTracker {
 }
 
 /// Runs `work` on a thread of tokio's pool. An ending runtime waits for such threads, but runs no more tasks.
-///
-/// `companion` runs as a task beside it, also if the result is dropped. It must end by itself.
-pub(crate) fn start_thread<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-    companion: impl Future<Output: Send> + Send + 'static,
-) -> JoinHandle<T> {
-    tokio::spawn(companion);
+pub(crate) fn start_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_blocking(work)
 }
 

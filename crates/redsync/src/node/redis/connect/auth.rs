@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, password_in};
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Command;
 use crate::node::{NodeFault, Remedy};
+use crate::runtime::spare::spawn_blocking;
 use crate::sync::Mutex;
 
 /// A user, a password and a database: what the handshake sends.

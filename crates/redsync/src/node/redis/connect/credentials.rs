@@ -3,10 +3,13 @@
 use std::error::Error;
 use std::fmt;
 use std::fs::File;
+use std::future::poll_fn;
 use std::io::{self, Read};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 
 use crate::node::redis::connect::account::Account;
 
@@ -50,8 +53,14 @@ impl CredentialsFn {
         Self(Arc::new(move |node| Box::pin(function(node))))
     }
 
-    pub(crate) fn call(&self, node: &str) -> Fetching {
-        (self.0)(node.to_owned())
+    /// Calls the function. A panic in it counts as its error, because it must not cost a holder its lock.
+    pub(crate) async fn call(&self, node: &str) -> Result<Credentials, Box<dyn Error + Send + Sync>> {
+        let mut fetching = pin!(async { (self.0)(node.to_owned()).await });
+        poll_fn(|context| {
+            catch_unwind(AssertUnwindSafe(|| fetching.as_mut().poll(context)))
+                .unwrap_or_else(|_| Poll::Ready(Err("it panicked".into())))
+        })
+        .await
     }
 }
 

@@ -2,7 +2,7 @@
 //! a fault can say what answered if it is not Redis, or if only one side uses TLS.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Transport;
+use crate::runtime::spare::spawn_blocking;
 use crate::sync::Mutex;
 use crate::sys;
 
@@ -87,7 +88,7 @@ pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
 
 /// Connects to the first of the name's addresses that answers.
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut addresses = Lookups::wait_for(tokio::net::lookup_host((host, port))).await?.take(MOST_ADDRESSES);
+    let mut addresses = look_up(host, port).await?.take(MOST_ADDRESSES);
     let (first, second) = (addresses.next(), addresses.next());
     let stream = match (first, second) {
         (None, _) => return Err(io::Error::other("no address found for host")),
@@ -96,6 +97,14 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     };
     tune(&stream);
     Ok(stream)
+}
+
+async fn look_up(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    if let Ok(address) = host.parse() {
+        return Ok(vec![SocketAddr::new(address, port)].into_iter());
+    }
+    let name = (host.to_owned(), port);
+    Lookups::wait_for(spawn_blocking(move || name.to_socket_addrs())).await?
 }
 
 async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {

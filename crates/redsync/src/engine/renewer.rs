@@ -1,0 +1,257 @@
+//! The deadlines of all guards of a client, and the tasks that serve them (protocol §8).
+//!
+//! The [`Renewer`] keeps all guards in one map, ordered by their next deadline: a renewal or the end of the
+//! validity. Each runtime that uses the client has one task that sleeps until the first deadline. The task
+//! that wakes first spawns the renewals that are due, and reports the guards that are lost. So guards are
+//! renewed as long as any of these runtimes runs.
+//!
+//! A guard's validity depends only on its leases and the clock, so it ends on time even if no task runs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use crate::clock::{Clock, until};
+use crate::engine::renew::{Due, PendingLoss};
+use crate::engine::state::TokenState;
+use crate::events;
+use crate::protocol::Instant;
+use crate::runtime::off_worker::run_off_worker;
+use crate::runtime::spare::{is_spare, spare_runtime};
+use crate::runtime::tasks::{Running, TaskCount};
+use crate::sync::Mutex;
+
+/// The deadlines of all guards of one [`Redsync`](crate::Redsync), and the tasks that serve them.
+pub(crate) struct Renewer {
+    clock: Arc<dyn Clock>,
+    deadlines: Mutex<Deadlines>,
+    renewals: Arc<TaskCount>,
+    is_shut_down: AtomicBool,
+}
+
+#[derive(Default)]
+struct Deadlines {
+    guards: BTreeMap<Deadline, Arc<TokenState>>,
+    last_number: u64,
+    /// One for each runtime that has a [`Task`].
+    alarms: Vec<Alarm>,
+}
+
+/// A guard's key in [`Deadlines`]. The number makes it unique.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Deadline {
+    at: Instant,
+    number: u64,
+}
+
+/// When the task of one runtime wakes, and the signal that wakes it earlier.
+struct Alarm {
+    runtime: Handle,
+    at: Option<Instant>,
+    wake_up: Arc<Notify>,
+}
+
+impl Renewer {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        let (deadlines, renewals) = (Mutex::default(), Arc::default());
+        Arc::new(Self { clock, deadlines, renewals, is_shut_down: AtomicBool::new(false) })
+    }
+
+    /// Makes sure that `runtime` has a task that serves the deadlines.
+    pub(crate) fn serve_in(self: &Arc<Self>, runtime: &Handle) {
+        let (id, mut deadlines) = (runtime.id(), self.deadlines.lock());
+        if deadlines.alarms.iter().any(|alarm| alarm.runtime.id() == id) {
+            return;
+        }
+        let wake_up = Arc::<Notify>::default();
+        deadlines.alarms.push(Alarm { runtime: runtime.clone(), at: None, wake_up: Arc::clone(&wake_up) });
+        drop(deadlines);
+        let task =
+            Task { renewer: Arc::downgrade(self), wake_up, is_spare: is_spare(id), has_started: false };
+        let handle = runtime.clone();
+        run_off_worker(runtime, move || drop(handle.spawn(task.run())));
+    }
+
+    /// Schedules `guard` for its next deadline.
+    pub(crate) fn add(&self, guard: &Arc<TokenState>) {
+        self.schedule(guard, |_| true);
+    }
+
+    /// Call this when the next deadline of `guard` has changed. Does nothing if the guard is not scheduled.
+    pub(crate) fn reschedule(&self, guard: &Arc<TokenState>) {
+        self.schedule(guard, |previous| previous.is_some());
+    }
+
+    fn schedule(&self, guard: &Arc<TokenState>, is_wanted: impl FnOnce(Option<Deadline>) -> bool) {
+        let mut deadlines = self.deadlines.lock();
+        let mut inner = guard.lock();
+        if !is_wanted(inner.deadline) {
+            return;
+        }
+        if let Some(previous) = inner.deadline.take() {
+            deadlines.guards.remove(&previous);
+        }
+        deadlines.last_number += 1;
+        let deadline = Deadline { at: inner.next_deadline(), number: deadlines.last_number };
+        deadlines.guards.insert(deadline, Arc::clone(guard));
+        inner.deadline = Some(deadline);
+        drop(inner);
+        // A task that wakes earlier finds this deadline then.
+        let mut late = Vec::new();
+        for alarm in deadlines.alarms.iter_mut().filter(|alarm| alarm.at.is_none_or(|at| deadline.at < at)) {
+            alarm.at = Some(deadline.at);
+            late.push((alarm.runtime.clone(), Arc::clone(&alarm.wake_up)));
+        }
+        drop(deadlines);
+        for (runtime, wake_up) in late {
+            run_off_worker(&runtime, move || wake_up.notify_one());
+        }
+    }
+
+    /// Unschedules `guard`. Returns whether it was scheduled.
+    pub(crate) fn remove(&self, guard: &TokenState) -> bool {
+        let mut deadlines = self.deadlines.lock();
+        let deadline = guard.lock().deadline.take();
+        deadline.and_then(|deadline| deadlines.guards.remove(&deadline)).is_some()
+    }
+
+    /// Stops starting renewals, except for guards under which a thread works. Losses are still reported.
+    pub(crate) fn shut_down(&self) {
+        self.is_shut_down.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.is_shut_down.load(Ordering::SeqCst)
+    }
+
+    /// Completes when no renewal is under way.
+    pub(crate) async fn drain(&self) {
+        self.renewals.none_running().await;
+    }
+
+    /// True if `predicate` holds for some guard. Scans all guards.
+    pub(crate) fn any(&self, predicate: impl Fn(&TokenState) -> bool) -> bool {
+        self.deadlines.lock().guards.values().any(|guard| predicate(guard))
+    }
+
+    pub(crate) fn guards(&self) -> usize {
+        self.deadlines.lock().guards.len()
+    }
+
+    /// Starts the renewals and reports the losses that are due at `now`.
+    fn run_due(&self, now: Instant) {
+        let (mut renewals, mut lost) = (Vec::new(), Vec::new());
+        let mut deadlines = self.deadlines.lock();
+        let soon = Deadline { at: now + COALESCE_WINDOW, number: u64::MAX };
+        // Collected first, because a guard that is put back may be due again at the same time.
+        let due: Vec<Deadline> = deadlines.guards.range(..=soon).map(|(deadline, _)| *deadline).collect();
+        for deadline in due {
+            let Some(guard) = deadlines.guards.remove(&deadline) else { continue };
+            let due = guard.due(now, COALESCE_WINDOW);
+            if due == Due::Loss {
+                guard.lock().deadline = None;
+                lost.push(PendingLoss(guard));
+                continue;
+            }
+            if due == Due::Renewal {
+                renewals.push(Running::begin(&self.renewals).during(Arc::clone(&guard).renew()));
+            }
+            // The guard stays scheduled, because its validity may end before the renewal succeeds.
+            let mut inner = guard.lock();
+            let next = Deadline { at: inner.next_deadline(), ..deadline };
+            inner.deadline = Some(next);
+            drop(inner);
+            deadlines.guards.insert(next, guard);
+        }
+        drop(deadlines);
+        // SAFETY RULE (protocol §8): a loss is signalled on time. Waking the tasks that must stop working
+        // comes first.
+        lost.iter().for_each(|PendingLoss(guard)| guard.wake_loss_waiters());
+        for renewal in renewals {
+            tokio::spawn(renewal);
+        }
+        if !lost.is_empty() {
+            // Reported last and in a task of its own, because the program's `on_lost` may block the worker.
+            tokio::spawn(async move { drop(lost) });
+        }
+    }
+}
+
+/// Ends the tasks.
+impl Drop for Renewer {
+    fn drop(&mut self) {
+        self.deadlines.get_mut().alarms.iter().for_each(|alarm| alarm.wake_up.notify_one());
+    }
+}
+
+impl fmt::Debug for Renewer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Renewer({} guards)", self.guards())
+    }
+}
+
+/// Serves the deadlines in one runtime, until that runtime or the client ends.
+struct Task {
+    renewer: Weak<Renewer>,
+    wake_up: Arc<Notify>,
+    /// The spare runtime serves only while a thread works under some guard.
+    is_spare: bool,
+    has_started: bool,
+}
+
+impl Task {
+    async fn run(mut self) {
+        self.has_started = true;
+        while let Some((clock, next)) = self.pass() {
+            until(&*clock, next, self.wake_up.notified()).await;
+        }
+    }
+
+    /// Does what is due. Returns the clock and the time of the next pass, or `None` if the task ends.
+    fn pass(&self) -> Option<(Arc<dyn Clock>, Option<Instant>)> {
+        let renewer = self.renewer.upgrade()?;
+        let now = renewer.clock.now();
+        renewer.run_due(now);
+        let mut deadlines = renewer.deadlines.lock();
+        let index = self.index_in(&deadlines)?;
+        if self.is_spare && !deadlines.guards.values().any(|guard| guard.is_on_thread()) {
+            deadlines.alarms.swap_remove(index);
+            return None;
+        }
+        let first = deadlines.guards.keys().next().map(|deadline| deadline.at);
+        // The alarm stays set although its guard may be gone. Otherwise a program that locks in a loop would
+        // wake the task for each lock.
+        let alarm = &mut deadlines.alarms[index];
+        alarm.at = first.into_iter().chain(alarm.at.filter(|at| *at > now)).min();
+        Some((Arc::clone(&renewer.clock), alarm.at))
+    }
+
+    fn index_in(&self, deadlines: &Deadlines) -> Option<usize> {
+        deadlines.alarms.iter().position(|alarm| Arc::ptr_eq(&alarm.wake_up, &self.wake_up))
+    }
+}
+
+/// The blocking threads of a runtime outlive its tasks. So the spare runtime takes over for their guards.
+impl Drop for Task {
+    fn drop(&mut self) {
+        let Some(renewer) = self.renewer.upgrade() else { return };
+        let (_alarm, is_last) = {
+            let mut deadlines = renewer.deadlines.lock();
+            let Some(index) = self.index_in(&deadlines) else { return };
+            (deadlines.alarms.swap_remove(index), deadlines.alarms.is_empty())
+        };
+        if let Some(spare) = renewer.any(TokenState::is_on_thread).then(spare_runtime).flatten() {
+            renewer.serve_in(spare);
+        } else if self.has_started && is_last && renewer.guards() > 0 {
+            events::last_runtime_ended(renewer.guards());
+        }
+    }
+}
+
+/// Deadlines that are this close are served together. That saves wake-ups, and the requests share their writes.
+const COALESCE_WINDOW: Duration = Duration::from_millis(5);
