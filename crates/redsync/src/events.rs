@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{Error, ErrorKind, Lost, NodeError};
+use crate::error::{Error, ErrorKind, NodeError};
 use crate::node::Node;
 #[cfg(feature = "redis")]
 use crate::node::NodeFault;
@@ -112,12 +112,11 @@ pub(crate) fn fences_differ(lock: &LockName, number: Fence) {
     metric::fences_differ();
 }
 
-/// A guard was lost.
-pub(crate) fn lost(lost: &Lost, held: Duration) {
-    let cause = lost.cause().map(tracing::field::display);
-    tracing::error!(lock = %Shown(lost.name()), held_ms = millis(held), remaining_ms = 0, error = cause, "lock lost");
+/// A guard was lost. `error` is that of its last renewal, or of its release.
+pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, held: Duration) {
+    let (reason, error) = (reason.text(), error.map(tracing::field::display));
+    tracing::error!(lock = %Shown(lock), reason, held_ms = millis(held), remaining_ms = 0, error, "lock lost");
     metric::loss();
-    metric::held(|| held);
 }
 
 /// A guard ended after this time: released, converted to a lease, or lost.
@@ -228,6 +227,32 @@ pub(crate) fn answered(
 /// its first increase.
 pub(crate) fn describe(nodes: &[Arc<dyn Node>]) {
     metric::describe(nodes);
+}
+
+/// Why a guard was lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LossReason {
+    Gone,
+    GoneAtRelease,
+    NoQuorum,
+    RenewalOff,
+    MaxHold,
+    ShutDown,
+    Stalled,
+}
+
+impl LossReason {
+    const fn text(self) -> &'static str {
+        match self {
+            Self::Gone => "a renewal found the key gone",
+            Self::GoneAtRelease => "the release found the key gone",
+            Self::NoQuorum => "too few nodes confirmed the renewals",
+            Self::RenewalOff => "renewal is off",
+            Self::MaxHold => "max_hold is over",
+            Self::ShutDown => "redsync was shut down",
+            Self::Stalled => "the process or its runtimes stood still",
+        }
+    }
 }
 
 /// The kind of a request to a node.

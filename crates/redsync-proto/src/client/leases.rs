@@ -132,6 +132,11 @@ impl Leases {
         self.is_lost
     }
 
+    /// True if a call with the current time has found that the lock is lost.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// True if the client has neither released the token nor passed it to another process.
     pub fn is_kept(&self) -> bool {
         !self.is_released && !self.is_handed_on

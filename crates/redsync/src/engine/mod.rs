@@ -40,6 +40,7 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod caller;
+pub(crate) mod ending;
 pub(crate) mod extend;
 pub(crate) mod fence;
 pub(crate) mod node_clocks;

@@ -3,7 +3,8 @@
 //!
 //! The release goes to each node that may have a lease or a queue entry for the token. It is retried with
 //! back-off until each of them has confirmed it or the leases have expired. With `hold_at_least`, an early
-//! release extends the leases instead; see [`MinimumHold`].
+//! release extends the leases instead; see [`MinimumHold`]. [`ending`](super::ending) decides when
+//! the release of a dropped guard is sent.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -14,10 +15,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned};
-use crate::engine::rescue::{Progress, RescueScope};
+use crate::engine::ending::{Ending, Work};
+use crate::engine::rescue::Progress;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
-use crate::events::{self, RequestKind};
+use crate::events::{self, LossReason, RequestKind};
 use crate::node::{Extended, IfFree, Released};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
@@ -51,35 +53,25 @@ impl TokenState {
         self.abandon();
     }
 
-    /// Releases the token in the background, for attempts that failed or were dropped. Never blocks.
-    pub(crate) fn abandon(self: &Arc<Self>) {
-        self.release_in_background(|_| {});
-    }
-
-    /// Releases the token of a dropped guard in the background, and records the outcome as an event. Never blocks.
-    pub(crate) fn abandon_guard(self: &Arc<Self>) {
-        // A shutdown must find either the guard or its release.
-        let _counted = self.engine.tasks.count_task();
-        if let Some(hold) = self.begin_minimum_hold() {
-            let state = Arc::clone(self);
-            hold.run(move |outcome| events::released(&state.config.claim.name, outcome.as_ref()));
-            return;
+    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes did not have
+    /// its leases, only this shows the loss.
+    pub(crate) fn report_release(&self, released: &Result<(), Error>) {
+        if let Err(error @ (Error::Taken { .. } | Error::AlreadyExpired { .. })) = released {
+            let expected_until = self.lock().expected_until;
+            if expected_until.is_some_and(|end| self.engine.clock.now() < end) {
+                events::lost(
+                    &self.config.claim.name,
+                    LossReason::GoneAtRelease,
+                    Some(error),
+                    self.held_for(),
+                );
+            }
         }
-        // A lost guard always reports `Lost`. `unlock` does the same.
-        let lost = (self.standing() == Standing::Lost).then(|| Error::Lost(self.lost()));
-        if lost.is_some() && self.leave_to_lock_delay() {
-            events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
-            return;
-        }
-        let state = Arc::clone(self);
-        self.release_in_background(move |released| {
-            let error = lost.or(released.err());
-            events::released(&state.config.claim.name, error.as_ref().map_or(Ok(&()), Err));
-        });
+        events::released(&self.config.claim.name, released.as_ref());
     }
 
     /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits first.
-    fn release_in_background(self: &Arc<Self>, on_outcome: impl FnOnce(Result<(), Error>) + Send + 'static) {
+    pub(super) fn release_in_background(self: &Arc<Self>, work: Work, on_outcome: impl OnOutcome) {
         let now = self.engine.clock.now();
         let is_open = {
             let leases = &mut self.lock().leases;
@@ -99,8 +91,7 @@ impl TokenState {
             return;
         }
         let release = BackgroundRelease { state: Arc::clone(self), hold: None, on_outcome: Some(on_outcome) };
-        let release = RescueOnDrop::new(release);
-        self.engine.tasks.run(self.engine.pending_releases.track(self.name(), release.send()));
+        Ending::spawn(release, work);
     }
 
     /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a queue entry for
@@ -173,22 +164,12 @@ impl TokenState {
         });
     }
 
-    /// Lets the leases of a lost lock expire instead of releasing them, if the lock has a `lock_delay`.
-    /// Returns false if it has none.
-    ///
-    /// The delay gives the former holder's writes time to finish, so nothing may free the lock earlier.
-    pub(crate) fn leave_to_lock_delay(self: &Arc<Self>) -> bool {
-        let has_delay = !self.config.options().lock_delay.unwrap_or_default().is_zero();
-        if has_delay {
-            self.hand_on();
-        }
-        has_delay
-    }
-
-    /// Ends the guard, and returns a [`MinimumHold`] if `hold_at_least` has not passed yet. `None` if it has,
-    /// or if the client does not hold the lock. The caller must then release in the usual way.
-    pub(crate) fn begin_minimum_hold(self: &Arc<Self>) -> Option<MinimumHold> {
-        let until = self.held_since() + self.config.options().hold_at_least?;
+    /// Ends the guard, and returns a [`MinimumHold`] if `hold_at_least` has not passed yet, or if the lock must
+    /// stay `closed_until` a later time. Otherwise, or if the client does not hold the lock, the caller must
+    /// release in the usual way.
+    pub(crate) fn begin_minimum_hold(self: &Arc<Self>, closed_until: Option<Instant>) -> Option<MinimumHold> {
+        let least = self.config.options().hold_at_least;
+        let until = least.map(|least| self.held_since() + least).max(closed_until)?;
         let now = self.engine.clock.now();
         if until <= now {
             return None;
@@ -238,24 +219,34 @@ impl Release {
 impl Drop for Release {
     fn drop(&mut self) {
         {
-            let leases = &mut self.state.lock().leases;
-            self.pending.iter().for_each(|index| leases.release_lost(*index));
+            let mut inner = self.state.lock();
+            self.pending.iter().for_each(|index| inner.leases.release_lost(*index));
+            inner.expected_until.take_if(|_| !self.pending.is_empty());
         }
         self.state.expect_no_grants();
     }
 }
 
 /// A release in the background. It may be interrupted and sent again.
-struct BackgroundRelease<D> {
-    state: Arc<TokenState>,
+pub(super) struct BackgroundRelease<D> {
+    pub(super) state: Arc<TokenState>,
     /// Present if the leases are extended for `hold_at_least` instead of released.
     hold: Option<MinimumHold>,
     on_outcome: Option<D>,
 }
 
 impl<D: OnOutcome> BackgroundRelease<D> {
+    /// Until when the lock must stay closed, if this is an extension for that purpose.
+    pub(super) fn closed_until(&self) -> Option<Instant> {
+        self.hold.as_ref().map(|hold| hold.until)
+    }
+
+    pub(super) const fn is_unreported(&self) -> bool {
+        self.on_outcome.is_some()
+    }
+
     /// Completes when every node has answered or timed out.
-    async fn send(&mut self, progress: Option<Progress>) {
+    pub(super) async fn send(&mut self, progress: Option<Progress>) {
         let state = Arc::clone(&self.state);
         match &self.hold {
             None => {
@@ -292,8 +283,9 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     }
 
     /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
-    async fn follow_up(state: &Arc<TokenState>, hold: Option<&MinimumHold>) {
-        match hold {
+    pub(super) async fn follow_up(&mut self) {
+        let state = &self.state;
+        match &self.hold {
             None => state.retry_release().await,
             Some(hold) if hold.may_be_overtaken => {
                 // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
@@ -307,52 +299,11 @@ impl<D: OnOutcome> BackgroundRelease<D> {
 }
 
 /// The callback for the outcome of a background release.
-trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
+pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
 
 impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
 
-/// A background release in one of the program's runtimes. If that runtime drops it unfinished, it moves to
-/// the spare runtime.
-struct RescueOnDrop<D: OnOutcome> {
-    release: Option<BackgroundRelease<D>>,
-    scope: Arc<RescueScope>,
-}
-
-impl<D: OnOutcome> RescueOnDrop<D> {
-    fn new(release: BackgroundRelease<D>) -> Self {
-        let engine = &release.state.engine;
-        let scope = engine.rescues.scope(engine.tasks.runtime().map(|runtime| runtime.id()));
-        Self { scope, release: Some(release) }
-    }
-
-    async fn send(mut self) {
-        if let Some(release) = &mut self.release {
-            release.send(None).await;
-            // The follow-up needs the rescue too: an ending runtime may close the connection on one worker
-            // while another still runs this task.
-            BackgroundRelease::<D>::follow_up(&release.state, release.hold.as_ref()).await;
-        }
-        self.release = None;
-    }
-}
-
-impl<D: OnOutcome> Drop for RescueOnDrop<D> {
-    fn drop(&mut self) {
-        let Some(mut release) = self.release.take() else { return };
-        let state = Arc::clone(&release.state);
-        state.expect_no_grants();
-        let (expiry, running) = (state.config.claim.expiry.as_duration(), state.engine.tasks.count_task());
-        let unreported = release.on_outcome.is_some().then(|| (state.name(), expiry));
-        self.scope.rescue(unreported, |progress| async move {
-            let _running = running;
-            state.engine.connect(Some(&state.config.claim.name)).await;
-            release.send(Some(progress)).await;
-            BackgroundRelease::<D>::follow_up(&release.state, release.hold.as_ref()).await;
-        });
-    }
-}
-
-/// An early release under `hold_at_least`, which keeps the lock taken `until` an instant.
+/// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken `until` an instant.
 ///
 /// The client sets its leases to expire then, and forgets them. So the nodes need no special command, and no
 /// client holds the lock meanwhile.
@@ -368,12 +319,9 @@ pub(crate) struct MinimumHold {
 impl MinimumHold {
     /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain, unless the
     /// process exits first.
-    pub(crate) fn run(self, on_outcome: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let (engine, state) = (Arc::clone(&self.state.engine), Arc::clone(&self.state));
-        engine.tasks.run(
-            RescueOnDrop::new(BackgroundRelease { state, hold: Some(self), on_outcome: Some(on_outcome) })
-                .send(),
-        );
+    pub(crate) fn run(self, work: Work, on_outcome: impl OnOutcome) {
+        let state = Arc::clone(&self.state);
+        Ending::spawn(BackgroundRelease { state, hold: Some(self), on_outcome: Some(on_outcome) }, work);
     }
 
     /// Sets the leases to expire at `until`.

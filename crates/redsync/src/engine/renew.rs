@@ -14,7 +14,7 @@ use rand::RngExt;
 use crate::engine::caller::Caller;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, Lost, NodeError, Operation};
-use crate::events;
+use crate::events::{self, LossReason};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
 
@@ -56,16 +56,23 @@ impl TokenState {
         }
     }
 
-    /// Stops renewing the guard, and reports its end. Call this when it is released or handed on.
+    /// Stops renewing the guard, and reports its end. Call this after it is released or handed on.
     pub(crate) fn stop_renewing(self: &Arc<Self>) {
         let was_scheduled = self.engine.renewer.remove(self);
-        self.wake_loss_waiters();
+        let (is_lost, wakers) = {
+            let inner = &mut *self.lock();
+            let is_lost = inner.leases.is_lost();
+            if was_scheduled && !is_lost {
+                inner.expected_until = inner.leases.valid_until();
+            }
+            (is_lost, std::mem::take(&mut inner.loss_wakers.wakers))
+        };
+        wake(wakers);
         if !was_scheduled {
             return;
         }
-        if self.standing() != Standing::Lost {
-            events::held(|| self.held_for());
-            return;
+        if !is_lost {
+            return events::held(|| self.held_for());
         }
         // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a task of
         // its own, because it may need a mutex that the caller holds. Without a runtime, it runs here.
@@ -203,7 +210,8 @@ impl TokenState {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
             Standing::Lost => {
                 let lost = self.lost();
-                events::lost(&lost, self.held_for());
+                events::lost(lost.name(), self.reason_for(&lost), lost.cause(), self.held_for());
+                events::held(|| self.held_for());
                 if let Some(hook) = &self.config.options().on_lost {
                     hook.call(&lost);
                 }
@@ -215,9 +223,26 @@ impl TokenState {
         drop(reported);
     }
 
+    fn reason_for(&self, lost: &Lost) -> LossReason {
+        let (options, inner) = (self.config.options(), self.lock());
+        let end = inner.leases.valid_until().unwrap_or_default();
+        match lost.cause() {
+            Some(Error::Taken { .. } | Error::AlreadyExpired { .. }) => LossReason::Gone,
+            Some(Error::NoQuorum { .. }) => LossReason::NoQuorum,
+            _ if !options.renew => LossReason::RenewalOff,
+            _ if self.capped_expiry(&inner, end).is_none() => LossReason::MaxHold,
+            _ if self.engine.renewer.is_shut_down() => LossReason::ShutDown,
+            _ => LossReason::Stalled,
+        }
+    }
+
     /// The loss, with the error of the last extension.
     pub(crate) fn lost(&self) -> Lost {
-        let cause = self.lock().renewal.last_error.clone();
+        let cause = match self.standing() {
+            // Only a shutdown ends the signal of a guard that is still valid.
+            Standing::Held => Some(Arc::new(Error::ShutDown)),
+            Standing::Lost | Standing::Released => self.lock().renewal.last_error.clone(),
+        };
         Lost::new(self.name(), self.standing() == Standing::Released, cause)
     }
 
@@ -272,10 +297,7 @@ impl TokenState {
     /// valid.
     pub(crate) fn wake_loss_waiters(&self) {
         let wakers = std::mem::take(&mut self.lock().loss_wakers.wakers);
-        for (_, waker) in wakers {
-            // A waker that panics must not keep the other tasks asleep.
-            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
-        }
+        wake(wakers);
     }
 
     /// Records that `caller` holds the guard, in place of the task that acquired it.
@@ -298,7 +320,7 @@ impl TokenState {
         self.lock().renewal.expiry
     }
 
-    fn held_for(&self) -> Duration {
+    pub(super) fn held_for(&self) -> Duration {
         self.engine.clock.now().saturating_since(self.held_since())
     }
 
@@ -472,6 +494,13 @@ impl Drop for Renewal {
 pub(super) struct LossWakers {
     last_key: u64,
     wakers: Vec<(u64, Waker)>,
+}
+
+fn wake(wakers: Vec<(u64, Waker)>) {
+    for (_, waker) in wakers {
+        // A waker that panics must not keep the other tasks asleep.
+        let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+    }
 }
 
 /// How long after its time-outs a renewal counts as stalled with its runtime.

@@ -1,17 +1,19 @@
 //! Finishes the releases whose runtime ends before they do, as at the end of `main`.
 //!
-//! A runtime that ends drops its tasks, and a dropped release task moves its work to the spare runtime. The
-//! last such task blocks until the nodes have replied, because the process may exit next. So any number of
-//! releases share one wait.
+//! A runtime that ends drops its tasks, and a dropped release moves to the spare runtime. The last such task
+//! blocks for a moment, so that the locks are free when the runtime has ended. The exit of the process waits
+//! for the releases that are left. Any number of releases share these waits.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::runtime::{self};
+use tokio::runtime;
 
+use crate::engine::release::{BackgroundRelease, OnOutcome};
 use crate::protocol::LockName;
+use crate::runtime::exit::{self, Unfinished};
 use crate::runtime::spare::spare_runtime;
 use crate::sync::Mutex;
 use crate::{events, residents};
@@ -19,11 +21,10 @@ use crate::{events, residents};
 /// The rescued releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]
 pub(crate) struct Rescues {
-    scopes: Mutex<Vec<(Option<runtime::Id>, Weak<RescueScope>)>>,
+    scopes: Mutex<Vec<Weak<RescueScope>>>,
     state: Mutex<State>,
     changed: Condvar,
-    /// True if the program's own wait for the pending releases has timed out. The end of a runtime then does
-    /// not wait again.
+    /// True if the program's own wait for the pending releases has timed out. Nothing waits for them again.
     is_given_up: AtomicBool,
 }
 
@@ -36,19 +37,18 @@ struct State {
     undecided: usize,
     /// How many releases still wait for some node.
     unfinished: usize,
-    wait: Option<Wait>,
+    burst: Option<Burst>,
 }
 
-/// The wait at the end of one runtime. The runtime drops the guards of its tasks one after the other, so it
-/// may block several times. These waits share their time limits.
+/// Rescues that follow each other closely. The waits for them share their time limits.
 #[derive(Clone, Copy, Debug)]
-struct Wait {
+struct Burst {
     runtime: Option<runtime::Id>,
     began: Instant,
     /// When a majority last answered.
     confirmed: Instant,
-    /// When a thread last stopped waiting.
-    paused: Instant,
+    /// When the last rescue started, or the last wait ended.
+    active: Instant,
 }
 
 impl Rescues {
@@ -56,13 +56,14 @@ impl Rescues {
     pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<RescueScope> {
         self.set_given_up(false);
         let mut scopes = self.scopes.lock();
-        if let Some(scope) = scopes.iter().filter(|(id, _)| *id == runtime).find_map(|(_, it)| it.upgrade()) {
-            return scope;
-        }
-        scopes.retain(|(_, scope)| scope.strong_count() > 0);
-        let scope =
-            Arc::new(RescueScope { rescues: Arc::clone(self), runtime, is_used: AtomicBool::new(false) });
-        scopes.push((runtime, Arc::downgrade(&scope)));
+        // Collected, so that the last reference to a scope is not dropped under the mutex.
+        let alive: Vec<_> = scopes.iter().filter_map(Weak::upgrade).collect();
+        let scope = alive.iter().find(|scope| scope.runtime == runtime).cloned().unwrap_or_else(|| {
+            let scope = Arc::new(RescueScope { rescues: Arc::clone(self), runtime, waits: false.into() });
+            *scopes = alive.iter().chain([&scope]).map(Arc::downgrade).collect();
+            scope
+        });
+        drop(scopes);
         scope
     }
 
@@ -71,91 +72,110 @@ impl Rescues {
         self.is_given_up.store(is_given_up, Ordering::Relaxed);
     }
 
-    /// Blocks until the rescued releases have finished or timed out. Then reports those that no majority has
-    /// answered.
-    fn wait(&self, runtime: Option<runtime::Id>) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        let earlier =
-            state.wait.filter(|wait| wait.runtime == runtime && now < wait.paused + SILENCE_TIMEOUT);
-        state.wait = earlier.or(Some(Wait { runtime, began: now, confirmed: now, paused: now }));
-        while let Some(left) = state.time_left().filter(|_| !self.is_given_up.load(Ordering::Relaxed)) {
+    /// Runs `release` in the spare runtime, because the runtime `ended` has dropped it.
+    pub(super) fn start(
+        self: Arc<Self>,
+        ended: Option<runtime::Id>,
+        mut release: BackgroundRelease<impl OnOutcome>,
+    ) {
+        let token = Arc::clone(&release.state);
+        let unreported =
+            release.is_unreported().then(|| (token.name(), token.config.claim.expiry.as_duration()));
+        let Some(spare) = spare_runtime() else {
+            unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
+            return;
+        };
+        let number = self.state.lock().add(ended, unreported);
+        exit::wait_for(Arc::<Self>::downgrade(&self));
+        let progress = Progress { rescues: self, number, is_decided: false };
+        let running = token.engine.tasks.count_task();
+        let rescue = async move {
+            ended.inspect(|ended| residents::evict(*ended));
+            token.engine.connect(Some(&token.config.claim.name)).await;
+            release.send(Some(progress)).await;
+            release.follow_up().await;
+        };
+        spare.spawn(running.during(async { _ = tokio::time::timeout(RESCUE_TIMEOUT, rescue).await }));
+    }
+
+    /// Blocks until the rescued releases have finished, until the nodes are silent, or until their burst has
+    /// lasted for `at_most`. If the nodes are silent, reports the releases that no majority has answered.
+    fn wait(&self, at_most: Duration) {
+        let mut state = self.state.lock();
+        let time_left = |state: &State, at_most| {
+            state.time_left(at_most).filter(|_| !self.is_given_up.load(Ordering::Relaxed))
+        };
+        while let Some(left) = time_left(&state, at_most) {
             state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
-        if let Some(wait) = &mut state.wait {
-            wait.paused = Instant::now();
-        }
-        let unconfirmed = std::mem::take(&mut state.unconfirmed);
-        drop(state);
-        for (name, expiry) in unconfirmed.into_values() {
-            events::unsent(&name, expiry);
+        state.burst.iter_mut().for_each(|burst| burst.active = Instant::now());
+        if time_left(&state, MAX_WAIT).is_none() {
+            let unconfirmed = std::mem::take(&mut state.unconfirmed);
+            drop(state);
+            unconfirmed.into_values().for_each(|(name, expiry)| events::unsent(&name, expiry));
         }
     }
 }
 
+impl Unfinished for Rescues {
+    fn finish(&self) {
+        self.wait(MAX_WAIT);
+    }
+}
+
 impl State {
-    fn time_left(&self) -> Option<Duration> {
-        let wait = self.wait?;
+    /// Counts a new rescue, and returns its number.
+    fn add(&mut self, runtime: Option<runtime::Id>, unreported: Option<(LockName, Duration)>) -> u64 {
+        let now = Instant::now();
+        self.burst = Some(match self.burst {
+            Some(burst) if burst.runtime == runtime && now < burst.active + SILENCE_TIMEOUT => {
+                Burst { active: now, ..burst }
+            }
+            _ => Burst { runtime, began: now, confirmed: now, active: now },
+        });
+        self.last_number += 1;
+        self.undecided += 1;
+        self.unfinished += 1;
+        self.unconfirmed.extend(unreported.map(|lock| (self.last_number, lock)));
+        self.last_number
+    }
+
+    fn time_left(&self, at_most: Duration) -> Option<Duration> {
+        let burst = self.burst?;
         let end = match (self.undecided, self.unfinished) {
             (_, 0) => return None,
             // A minority that hangs costs this time once, and not for each release.
-            (0, _) => wait.began + SILENCE_TIMEOUT,
-            _ => (wait.confirmed + SILENCE_TIMEOUT).min(wait.began + MAX_WAIT),
+            (0, _) => burst.began + SILENCE_TIMEOUT,
+            _ => (burst.confirmed + SILENCE_TIMEOUT).min(burst.began + at_most),
         };
         end.checked_duration_since(Instant::now())
     }
 }
 
-/// Shared by the unfinished releases of one runtime. If any of them was rescued, dropping the last reference
-/// blocks for a short time.
-pub(crate) struct RescueScope {
+/// Shared by the unfinished releases of one runtime.
+pub(super) struct RescueScope {
     rescues: Arc<Rescues>,
-    runtime: Option<runtime::Id>,
-    is_used: AtomicBool,
+    pub(super) runtime: Option<runtime::Id>,
+    waits: AtomicBool,
 }
 
 impl RescueScope {
-    /// Runs `release` in the spare runtime, because its own runtime has dropped it. `unreported` is the
-    /// lock's name and expiry for the warning after a failure, or `None` if the outcome was reported already.
-    pub(crate) fn rescue<R: Future<Output = ()> + Send + 'static>(
-        &self,
-        unreported: Option<(LockName, Duration)>,
-        release: impl FnOnce(Progress) -> R,
-    ) {
-        let Some(spare) = spare_runtime() else {
-            unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
-            return;
-        };
-        let number = {
-            let mut state = self.rescues.state.lock();
-            state.last_number += 1;
-            state.undecided += 1;
-            state.unfinished += 1;
-            let number = state.last_number;
-            state.unconfirmed.extend(unreported.map(|lock| (number, lock)));
-            number
-        };
-        self.is_used.store(true, Ordering::Relaxed);
-        let release = release(Progress { rescues: Arc::clone(&self.rescues), number, is_decided: false });
-        let ended = self.runtime;
-        spare.spawn(async move {
-            if let Some(ended) = ended {
-                residents::evict(ended);
-            }
-            _ = tokio::time::timeout(RESCUE_TIMEOUT, release).await;
-        });
+    /// Makes the drop of the last reference wait for the rescued releases.
+    pub(super) fn wait_on_drop(&self) {
+        self.waits.store(true, Ordering::Relaxed);
     }
 }
 
 impl Drop for RescueScope {
     fn drop(&mut self) {
-        if *self.is_used.get_mut() {
-            self.rescues.wait(self.runtime);
+        if *self.waits.get_mut() {
+            self.rescues.wait(SILENCE_TIMEOUT);
         }
     }
 }
 
 /// Reports the progress of a rescued release to the blocked thread. Drop it when all nodes have replied.
-pub(crate) struct Progress {
+pub(super) struct Progress {
     rescues: Arc<Rescues>,
     number: u64,
     is_decided: bool,
@@ -163,14 +183,12 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Records that the outcome is certain, and whether a majority `has_answered`.
-    pub(crate) fn decided(&mut self, has_answered: bool) {
+    pub(super) fn decided(&mut self, has_answered: bool) {
         let mut state = self.rescues.state.lock();
         state.undecided -= usize::from(!std::mem::replace(&mut self.is_decided, true));
         if has_answered {
             state.unconfirmed.remove(&self.number);
-            if let Some(wait) = &mut state.wait {
-                wait.confirmed = Instant::now();
-            }
+            state.burst.iter_mut().for_each(|burst| burst.confirmed = Instant::now());
         }
         if state.undecided == 0 {
             self.rescues.changed.notify_all();
@@ -189,10 +207,11 @@ impl Drop for Progress {
     }
 }
 
-/// How long the end of a runtime waits for silent nodes: enough for a new connection and a request within a continent.
+/// How long a wait for silent nodes lasts: enough for a new connection and a request within a continent. The
+/// end of a runtime never waits longer.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The limit for the whole wait, even if the nodes keep replying.
+/// The limit for the wait at the exit, even if the nodes keep replying.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Ends a rescue whose own deadlines never come, because the clock of a test has stopped.

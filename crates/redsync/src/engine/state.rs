@@ -43,6 +43,11 @@ pub(super) struct Inner {
     /// A waiter proposes the later of this and its ticket as the fence.
     pub(super) proposed_fence: Ticket,
     pub(super) renewal: RenewalState,
+    /// When a `run` future was dropped before its work had ended, unless later work has ended since.
+    pub(super) cut_off: Option<Instant>,
+    /// After the guard's end: until when a release must find the leases. `None` if the guard was lost, or if
+    /// an earlier release may have removed them.
+    pub(super) expected_until: Option<Instant>,
     /// The guard's key in the renewer's map, while it is scheduled there.
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
@@ -59,6 +64,8 @@ impl TokenState {
             fence: None,
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
+            cut_off: None,
+            expected_until: None,
             deadline: None,
             loss_wakers: LossWakers::default(),
             waiters: None,

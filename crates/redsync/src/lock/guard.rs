@@ -14,6 +14,7 @@ use tracing::Instrument;
 
 use crate::clock::until;
 use crate::engine::caller::Caller;
+use crate::engine::ending::{Work, WorkUnderWay};
 use crate::engine::release::MinimumHold;
 use crate::engine::renew::ThreadAtWork;
 use crate::engine::state::TokenState;
@@ -49,6 +50,8 @@ pub struct Guard<F = ()> {
     releases_on_drop: bool,
     /// True from the event for the acquisition until the event for the release.
     logs_release: bool,
+    /// True if no work can run when this is dropped: it is being unlocked, or the work's own thread has it.
+    has_work_ended: bool,
     /// When the caller's `lock` call began. This can be earlier than the token, because a waiter draws a new one for each attempt.
     pub(crate) requested_at: Instant,
     fence: F,
@@ -56,7 +59,15 @@ pub struct Guard<F = ()> {
 
 impl Guard {
     pub(crate) fn new(state: Arc<TokenState>) -> Self {
-        Self { requested_at: state.drawn, state, releases_on_drop: true, logs_release: false, fence: () }
+        let requested_at = state.drawn;
+        Self {
+            state,
+            releases_on_drop: true,
+            logs_release: false,
+            has_work_ended: false,
+            requested_at,
+            fence: (),
+        }
     }
 
     /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if that is longer. Healthy nodes
@@ -88,6 +99,7 @@ impl<F> Guard<F> {
             state: Arc::clone(&self.state),
             releases_on_drop,
             logs_release: self.logs_release,
+            has_work_ended: self.has_work_ended,
             requested_at: self.requested_at,
             fence,
         }
@@ -230,9 +242,13 @@ impl<F> Guard<F> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`. The guard stays valid.
+    /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock ends as after
+    /// [work that was cut off](crate::Mutex::run#cancel-safety).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        unless_lost(self.lost(), LostSignal::check, pin!(work)).await
+        let running = WorkUnderWay::under(&self.state);
+        let output = unless_lost(self.lost(), LostSignal::check, pin!(work)).await;
+        running.ended();
+        output
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
@@ -243,7 +259,7 @@ impl<F> Guard<F> {
 
     /// Calls `work` on a thread that may block and that owns the guard meanwhile.
     pub(crate) async fn run_on_thread<T: Send + 'static>(
-        self,
+        mut self,
         work: impl FnOnce(&LostSignal) -> T + Send + 'static,
     ) -> Result<(Self, T), Error>
     where
@@ -267,7 +283,8 @@ impl<F> Guard<F> {
 
     /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is then not reported as
     /// waiting for itself.
-    pub(crate) fn move_to_thread(&self) -> ThreadAtWork {
+    pub(crate) fn move_to_thread(&mut self) -> ThreadAtWork {
+        self.has_work_ended = true;
         self.state.belongs_to(Caller::NONE);
         ThreadAtWork::under(self.state())
     }
@@ -330,10 +347,11 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The release goes on in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
+        self.has_work_ended = true;
         self.state.reconnect().await;
         if self.state.config.options().hold_at_least.is_some() {
             self.state.engine.begin_call()?;
-            if let Some(hold) = self.state.begin_minimum_hold() {
+            if let Some(hold) = self.state.begin_minimum_hold(None) {
                 // Boxed to keep this future small, because few locks have a minimum hold.
                 return Box::pin(self.hold_to_minimum(hold)).await;
             }
@@ -354,7 +372,7 @@ impl<F> Guard<F> {
             }
         };
         self.logs_release = false;
-        events::released(self.name(), result.as_ref());
+        self.state.report_release(&result);
         result
     }
 
@@ -362,9 +380,9 @@ impl<F> Guard<F> {
     async fn hold_to_minimum(mut self, hold: MinimumHold) -> Result<(), Error> {
         (self.releases_on_drop, self.logs_release) = (false, false);
         let (sender, outcome) = oneshot::channel();
-        let name = self.name().clone();
-        hold.run(move |closed| {
-            events::released(&name, closed.as_ref());
+        let state = self.state();
+        hold.run(Work::Ended, move |closed| {
+            state.report_release(&closed);
             // The caller may have dropped its future.
             let _ = sender.send(closed);
         });
@@ -416,7 +434,7 @@ impl From<Guard<Fence>> for Guard {
 impl<F> Drop for Guard<F> {
     fn drop(&mut self) {
         match (self.releases_on_drop, self.logs_release) {
-            (true, true) => self.state.abandon_guard(),
+            (true, true) => self.state.abandon_guard(self.has_work_ended),
             (true, false) => self.state.abandon(),
             (false, _) => {}
         }

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
+use crate::engine::ending::WorkUnderWay;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;
@@ -112,7 +113,10 @@ impl<F> Guards<F> {
     ///
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        unless_lost(self.lost(), LostSignals::check, pin!(work)).await
+        let running: Vec<_> = self.iter().map(|guard| WorkUnderWay::under(&guard.state)).collect();
+        let output = unless_lost(self.lost(), LostSignals::check, pin!(work)).await;
+        running.into_iter().for_each(WorkUnderWay::ended);
+        output
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
@@ -123,13 +127,13 @@ impl<F> Guards<F> {
 
     /// Calls `work` on a thread that may block and that owns the guards meanwhile.
     pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(
-        self,
+        mut self,
         work: impl FnOnce(&LostSignals) -> T + Send + 'static,
     ) -> Result<T, Error>
     where
         F: MaybeFence,
     {
-        let at_work: Vec<_> = self.iter().map(Guard::move_to_thread).collect();
+        let at_work: Vec<_> = self.guards.iter_mut().map(Guard::move_to_thread).collect();
         let (guards, output) = on_thread(self, |guards| (guards.lost().run(work), at_work).0).await?;
         _ = guards.unlock().await.inspect_err(events::done_unreleased);
         Ok(output)

@@ -1,7 +1,8 @@
 //! Background work in the program's tokio runtimes, which may stall or end at any time. [`tasks`] spawns and
 //! counts short tasks, [`scheduler`] keeps a task with deadlines running, and [`spare`] is the runtime of
-//! last resort. Nothing here knows what a lock is.
+//! last resort. [`exit`] runs work when the process exits. Nothing here knows what a lock is.
 
+pub(crate) mod exit;
 pub(crate) mod off_worker;
 pub(crate) mod scheduler;
 pub(crate) mod spare;

@@ -2,6 +2,7 @@
 //! the replies of slow nodes. Each task is counted, so that a shutdown can wait for all of them. Work that is
 //! not urgent is collected for a few milliseconds and then runs as one batch.
 
+use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -55,7 +56,9 @@ impl TaskTracker {
     /// Runs `task` in the background. Drops it if there is no runtime.
     pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = self.runtime() {
+            let was_spawning = IS_SPAWNING.replace(true);
             runtime.spawn(Running::begin(&self.tasks).during(task));
+            IS_SPAWNING.set(was_spawning);
         }
     }
 
@@ -104,6 +107,16 @@ impl fmt::Debug for TaskTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TaskTracker({} tasks)", self.tasks.running.load(Ordering::Relaxed))
     }
+}
+
+/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is closing, and has
+/// refused the task. Such a runtime drops the task inside `spawn`.
+pub(crate) fn is_refused_by_closing_runtime() -> bool {
+    IS_SPAWNING.get() && Handle::try_current().is_ok()
+}
+
+thread_local! {
+    static IS_SPAWNING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `work` on a thread of tokio's pool. An ending runtime waits for such threads, but runs no more tasks.

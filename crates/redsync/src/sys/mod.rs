@@ -78,6 +78,18 @@ pub(crate) use self::system::{Timer, host_name, now, path_in_url};
 #[cfg(feature = "redis")]
 pub(crate) use self::system::{coarse_now, connect_unix, limit_unacknowledged};
 
+/// Makes the C library call `hook` when `main` returns. On Unix, `std::process::exit` calls it too. If the C
+/// library has no memory left for the hook, it is not called.
+#[expect(unsafe_code, reason = "std has no hook for the exit")]
+pub(crate) fn call_at_exit(hook: extern "C" fn()) {
+    // SAFETY: this is the signature of `atexit` in ISO C, and std links a C library on all these systems. The
+    // function only stores the pointer. An `extern "C"` function cannot unwind into its caller.
+    unsafe extern "C" {
+        safe fn atexit(hook: extern "C" fn()) -> std::ffi::c_int;
+    }
+    atexit(hook);
+}
+
 /// One boot of the machine, as this process sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Boot {
