@@ -62,6 +62,30 @@ fn after_sigterm_open_charges_finish_and_the_next_leader_waits_for_no_expiry() {
 }
 
 #[test]
+fn an_instance_starts_without_redis_answers_503_and_409_and_finishes_the_charge_of_a_client_that_has_gone() {
+    let (redis, postgres) = (RedisServer::start(), PostgresServer::start());
+    let mut session = prepare(&postgres);
+    redis.kill();
+    let instance = start(0, &redis, &postgres, DEADLINE);
+    let address = instance.await_line("listens on ");
+    let charge = |request| http(&address, &format!("POST /orders/1/charges/{request}")).unwrap();
+    assert_eq!(status(&charge("a")), "503");
+    redis.restart();
+
+    session.run("SELECT pg_advisory_lock(0);").unwrap();
+    let mut gone = TcpStream::connect(&address).unwrap();
+    gone.write_all(b"POST /orders/1/charges/b HTTP/1.0\r\n\r\n").unwrap();
+    wait_until("the charge has the lock", DEADLINE, || redis.get("lock:orders:1").is_some());
+    drop(gone);
+
+    assert_eq!(status(&charge("c")), "409");
+    session.run("SELECT pg_advisory_unlock_all();").unwrap();
+    wait_until("the charge is written", DEADLINE, || {
+        session.run("SELECT request FROM charges;").unwrap().trim() == "b"
+    });
+}
+
+#[test]
 fn prometheus_gets_the_series_of_redsync() {
     let shop = Shop::open(DEADLINE);
 
@@ -70,6 +94,24 @@ fn prometheus_gets_the_series_of_redsync() {
     for series in ["acquisitions_total", "wait_seconds", "hold_seconds", "node_seconds"] {
         assert!(page.contains(&format!("\nredsync_{series}")), "no {series} in {page}");
     }
+}
+
+fn prepare(postgres: &PostgresServer) -> PsqlSession {
+    let mut session = postgres.session();
+    session.run(include_str!("../orders.sql")).unwrap();
+    session.run(TRIGGER).unwrap();
+    session
+}
+
+fn start(number: usize, redis: &RedisServer, postgres: &PostgresServer, expiry: Duration) -> Instance {
+    let database = format!("host={} user=postgres application_name={number}", postgres.dir().display());
+    Instance::start(
+        Command::new(env!("CARGO_BIN_EXE_orders"))
+            .env("REDIS_URL", redis.url())
+            .env("DATABASE_URL", database)
+            .env("EXPIRY_SECONDS", expiry.as_secs().to_string())
+            .env("LISTEN", "127.0.0.1:0"),
+    )
 }
 
 struct Shop {
@@ -84,20 +126,8 @@ struct Shop {
 impl Shop {
     fn open(expiry: Duration) -> Self {
         let (redis, postgres) = (RedisServer::start(), PostgresServer::start());
-        let mut session = postgres.session();
-        session.run(include_str!("../orders.sql")).unwrap();
-        session.run(TRIGGER).unwrap();
-        let instances = [0, 1].map(|number| {
-            let database =
-                format!("host={} user=postgres application_name={number}", postgres.dir().display());
-            Instance::start(
-                Command::new(env!("CARGO_BIN_EXE_orders"))
-                    .env("REDIS_URL", redis.url())
-                    .env("DATABASE_URL", database)
-                    .env("EXPIRY_SECONDS", expiry.as_secs().to_string())
-                    .env("LISTEN", "127.0.0.1:0"),
-            )
-        });
+        let session = prepare(&postgres);
+        let instances = [0, 1].map(|number| start(number, &redis, &postgres, expiry));
         let addresses = instances.each_ref().map(|instance| instance.await_line("listens on "));
         let load = Arc::new(Load { addresses, ..Load::default() });
         let customers =
@@ -189,7 +219,7 @@ struct Load {
     /// True if no more orders begin.
     is_ending: AtomicBool,
     orders: AtomicU64,
-    /// The requests that got an error, or no answer.
+    /// The requests that got no answer, or one that says that they charged nothing.
     failed: Mutex<BTreeSet<String>>,
 }
 
@@ -209,10 +239,11 @@ impl Load {
         for attempt in (0..).take_while(|_| !self.is_closed[instance].load(Relaxed)) {
             let request = format!("{order}-{instance}-{attempt}");
             let answer = http(&self.addresses[instance], &format!("POST /orders/{order}/charges/{request}"));
-            if answer.is_ok_and(|answer| answer.starts_with("HTTP/1.0 200")) {
-                return;
+            match answer.as_deref().map_or("none", status) {
+                "200" => return,
+                "500" => {}
+                _ => _ = self.failed.lock().unwrap().insert(request),
             }
-            self.failed.lock().unwrap().insert(request);
             // A customer pauses before the next attempt.
             thread::sleep(Duration::from_millis(50));
         }
@@ -225,6 +256,10 @@ fn http(address: &str, request: &str) -> std::io::Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
+}
+
+fn status(answer: &str) -> &str {
+    answer.split(' ').nth(1).unwrap_or("none")
 }
 
 const SHORT: Duration = Duration::from_secs(2);

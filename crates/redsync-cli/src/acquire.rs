@@ -311,7 +311,7 @@ impl<'a> Waiting<'a> {
         // Uses `lock` for `--try` too, because `try_lock` does not return the holder.
         Ok(match args.wait {
             _ if args.gives_up_at_once() => options.wait(Wait::tries(1)),
-            Some(wait) => options.wait(wait),
+            Some(wait) => options.wait(Wait::up_to(wait).with_whole_first_try()),
             None => options,
         })
     }

@@ -39,14 +39,13 @@ fn each_source_of_nodes_takes_the_forms_of_other_clients() {
 }
 
 #[test]
-fn a_word_alone_before_the_at_sign_is_refused_and_not_shown() {
-    let server = RedisServer::start();
+fn a_word_alone_before_the_at_sign_is_a_password_and_is_not_shown() {
+    let server = RedisServer::builder().password("hunter2").start();
     let machine = Machine::with_urls(&format!("redis://hunter2@{}", server.address()));
-    for command in [&["run", "job", "echo", "ran"][..], &["doctor"]] {
+    for command in [&["run", "-v", "job", "echo", "ran"][..], &["doctor"]] {
         let outcome = machine.redsync(command);
-        assert_eq!((outcome.code, &*outcome.stdout), (Some(64), ""), "{outcome}");
-        let has_forms =
-            ["redis://:PASSWORD@HOST", "redis://USER:@HOST"].map(|form| outcome.stderr.contains(form));
-        assert!(has_forms == [true; 2] && !outcome.stderr.contains("hunter2"), "{outcome}");
+        let has_worked =
+            ["ran\n", "the node can keep locks\n"].iter().any(|end| outcome.stdout.ends_with(end));
+        assert!(has_worked && !outcome.to_string().contains("hunter2"), "{outcome}");
     }
 }

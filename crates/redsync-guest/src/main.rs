@@ -2,29 +2,90 @@
 //!
 //! It connects and prints `ready`. Then it answers each line of its input with one line. All requests concern one lock, named
 //! `lock`. At the end of its input, it exits without a release.
+//!
+//! The request `return` makes `main` return instead, while a task holds the lock and its thread works until the next line.
+//! With `return fork`, two children exit after that thread, and the program goes on until one more line.
 
 use std::error::Error;
+use std::future::pending;
 use std::time::Duration;
 use std::{env, io, process};
 
 use redsync::{Guard, Mutex, Redsync};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [url, expiry] = &arguments[..] else {
         return Err("usage: redsync-guest URL EXPIRY_IN_MILLISECONDS".into());
     };
+    let forks = runtime()?.block_on(serve(url, expiry))?;
+    if forks {
+        #[cfg(unix)]
+        return fork_twice(url);
+    }
+    Ok(())
+}
+
+fn runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
+}
+
+/// Answers requests until `return`. Returns whether the program is to fork.
+async fn serve(url: &str, expiry: &str) -> Result<bool, Box<dyn Error>> {
     let redsync = Redsync::connect([url]).await?;
     // An emulator translates code when it first runs, so the first request needs more than the default time-out.
     let mutex = redsync.mutex("lock").expiry(Duration::from_millis(expiry.parse()?)).timeout_factor(0.3);
     let mut guest = Guest { redsync, mutex, guard: None };
     println!("ready");
     while let Some(request) = spawn_blocking(|| io::stdin().lines().next()).await? {
-        println!("{}", guest.answer(&request?).await.unwrap_or_else(|error| format!("error: {error}")));
+        let request = request?;
+        if let Some(rest) = request.strip_prefix("return") {
+            hold_in_a_task(guest.mutex).await?;
+            spawn_blocking(|| {
+                println!("working");
+                io::stdin().lines().next()
+            });
+            // Until the thread has started: a closing runtime would drop it otherwise.
+            spawn_blocking(|| ()).await?;
+            return Ok(!rest.is_empty());
+        }
+        println!("{}", guest.answer(&request).await.unwrap_or_else(|error| format!("error: {error}")));
     }
     process::exit(0)
+}
+
+async fn hold_in_a_task(mutex: Mutex) -> Result<(), Box<dyn Error>> {
+    let guard = mutex.lock().await?;
+    tokio::spawn(async move { guard.run(pending::<()>()).await });
+    Ok(())
+}
+
+/// One child exits at once, and one after it has left the lock `child` to its own exit.
+#[cfg(unix)]
+#[expect(unsafe_code, reason = "this tests a fork")]
+fn fork_twice(url: &str) -> Result<(), Box<dyn Error>> {
+    // SAFETY: these are the signatures of POSIX. The other threads are idle, and the C library keeps its
+    // allocator usable in a child.
+    unsafe extern "C" {
+        safe fn fork() -> i32;
+        safe fn wait(status: &mut i32) -> i32;
+    }
+    let mut statuses = [-1; 2];
+    for (locks, status) in [false, true].into_iter().zip(&mut statuses) {
+        match fork() {
+            0 if locks => {
+                let child = async { hold_in_a_task(Redsync::connect(url).await?.mutex("child")).await };
+                return runtime()?.block_on(child);
+            }
+            0 => return Ok(()),
+            _ => wait(status),
+        };
+    }
+    println!("{statuses:?}");
+    io::stdin().lines().next();
+    Ok(())
 }
 
 struct Guest {

@@ -72,6 +72,13 @@ impl Process {
         self.answers.recv_timeout(DEADLINE).expect("the process answers")
     }
 
+    /// Sends a line, and returns whether the process then exits with success.
+    #[cfg(unix)]
+    pub(crate) fn exits(&mut self) -> bool {
+        self.send("");
+        self.child.wait().unwrap().success()
+    }
+
     fn send(&mut self, request: &str) {
         writeln!(self.child.stdin.as_ref().unwrap(), "{request}").unwrap();
     }

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, wait_until};
 
 use crate::process::{LONG, Process, SHORT};
 
@@ -98,4 +98,31 @@ fn a_panic_unwinds_and_releases_the_lock() {
     assert_eq!(guest.ask("panic"), "unwound");
 
     assert_eq!(Process::host(&server.url(), LONG).ask("lock"), "held");
+}
+
+#[test]
+fn the_lock_of_a_task_is_released_at_the_exit_and_not_before() {
+    let server = RedisServer::start();
+    let mut guest = Process::guest(&server.url(), LONG);
+
+    assert_eq!(guest.ask("return"), "working");
+    // Time for a release that must not come.
+    thread::sleep(Duration::from_millis(300));
+    assert!(server.get("lock").is_some());
+
+    assert!(guest.exits());
+    wait_until("the lock is released", SHORT, || server.get("lock").is_none());
+}
+
+#[test]
+fn the_exit_of_a_forked_child_releases_its_own_lock_and_not_its_parents() {
+    let server = RedisServer::start();
+    let mut parent = Process::host(&server.url(), LONG);
+    assert_eq!(parent.ask("return fork"), "working");
+
+    assert_eq!(parent.ask(""), "[0, 0]");
+
+    assert_eq!((server.get("lock").is_some(), server.get("child")), (true, None));
+    assert!(parent.exits());
+    wait_until("the lock is released", SHORT, || server.get("lock").is_none());
 }

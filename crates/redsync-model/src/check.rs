@@ -10,6 +10,7 @@ use crate::at_least::{self, AtLeast};
 use crate::configuration::Search;
 use crate::failover::{self, Deployment};
 use crate::once::{self, Once};
+use crate::restart::{self, Restart};
 use crate::rules::Rule;
 use crate::semaphore::{self, Semaphore};
 use crate::several::{self, Several};
@@ -50,8 +51,8 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let worlds = catalogue::all().into_iter().map(|world| (world.name, world.is_quick));
     let deployments = failover::all().into_iter().map(|deployment| (deployment.name, deployment.is_quick));
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
-    let others =
-        [(Acknowledgement::NAME, true), (Several::NAME, true), (Tries::NAME, true), (AtLeast::NAME, true)];
+    let others = [Restart::NAME, Acknowledgement::NAME, Several::NAME, Tries::NAME, AtLeast::NAME]
+        .map(|name| (name, true));
     let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, true));
     let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs);
     all.filter(|(_, is_short)| *is_short || !is_quick).map(|(name, _)| name).collect()
@@ -82,6 +83,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     }
     match name {
         Acknowledgement::NAME => Some(run(&Acknowledgement { broken }, threads, seed)),
+        Restart::NAME => Some(run(&Restart { broken }, threads, seed)),
         Several::NAME => Some(run(&Several { broken }, threads, seed)),
         Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
         AtLeast::NAME => Some(run(&AtLeast { broken }, threads, seed)),
@@ -135,6 +137,16 @@ impl Searched for Acknowledgement {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         acknowledgement::steps(path)
+    }
+}
+
+impl Searched for Restart {
+    fn title(&self) -> (&'static str, &'static str) {
+        (Self::NAME, Self::WORDS)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        restart::steps(path)
     }
 }
 

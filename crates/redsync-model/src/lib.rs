@@ -11,7 +11,7 @@
 //! `node::Step`, like the memory store and SQLite. The Lua scripts are not run here: the tests of this crate compare real nodes
 //! with the model's.
 //!
-//! Seven smaller models cover one feature each. Some run real rules, and others only check a design. `docs/evidence.md` says
+//! Smaller models cover one feature each. Some run real rules, and others only check a design. `docs/evidence.md` says
 //! which.
 //!
 //! The main model leaves out: adopting a lease, barging, corrected tickets, several callers in one process, and the retention of
@@ -29,6 +29,7 @@
 //! | `ending`, `properties` | what must hold |
 //! | `moves` | what can happen next |
 //! | `failover` | a smaller model: a promoted replica may lack leases |
+//! | `restart` | a smaller model: a single server restarts while callers wait |
 //! | `acknowledgement` | a smaller model: grants that count once `WAIT` confirms them |
 //! | `several` | a smaller model: callers that want several names at once |
 //! | `tries` | a smaller model: callers that try a free lock at the same moment |
@@ -52,6 +53,7 @@ mod moves;
 pub mod node;
 mod once;
 mod properties;
+mod restart;
 mod rules;
 mod semaphore;
 mod several;

@@ -67,6 +67,13 @@ rules! {
         "a node raises its counter for the holder only", "it does so for any client";
     CountersFollowTime, "plain-counters", in "three-wiped-fences",
         "counters follow the time", "they start at one and grow by one, whatever a client proposes";
+    // What guards waiters against the restart of a single server.
+    WitnessesDoubtRestarts, "restart-unnoticed", in "one-restarts",
+        "a call that has seen a holder ignores a server that started later", "it forgets the holder";
+    OnlyTheSameHolderEndsDoubt, "any-holder-ends-doubt", in "one-restarts",
+        "another holder on the restarted server does not end the doubt", "it does";
+    TheSameHolderEndsDoubt, "doubt-despite-the-holder", in "one-restarts",
+        "the same holder on the restarted server ends the doubt", "the caller waits out the expiry";
     // What guards against failovers.
     MarkersNameTheHistory, "run-id-only", in "failover-back",
         "a marker names its server's run id and replication id", "it names the run id only";

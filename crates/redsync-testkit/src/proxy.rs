@@ -124,6 +124,11 @@ impl Proxy {
         self.set_mode(Mode::Delay(latency));
     }
 
+    /// As [`delay`](Self::delay), for new connections only.
+    pub fn delay_new(&self, latency: Duration) {
+        self.change(|relay| relay.set_new(NewConnections::Accept(Mode::Delay(latency))));
+    }
+
     /// Holds all data in both directions, like a network that pauses.
     pub fn hold(&self) {
         self.set_mode(Mode::Hold);

@@ -17,5 +17,8 @@ mod leader_election {}
 #[doc = include_str!("../../../docs/library.md")]
 mod library {}
 
+#[doc = include_str!("../../../docs/in-a-service.md")]
+mod in_a_service {}
+
 #[doc = include_str!("../../../docs/coming-from-go.md")]
 mod coming_from_go {}

@@ -59,7 +59,7 @@ pub enum Error {
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
     },
-    /// The guard was already lost, according to the local clock. No request was sent. Go's redsync: `ErrLockAlreadyExpired`.
+    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the work may be done. Go's redsync: `ErrLockAlreadyExpired`.
     Lost(Lost),
     /// The caller cancelled the wait; see [`Mutex::lock_unless`](crate::Mutex::lock_unless).
     #[non_exhaustive]
@@ -492,6 +492,7 @@ impl Lost {
     }
 
     /// The error of the last renewal or extension, if it failed, also when the guard was released after that.
+    /// [`Error::ShutDown`] for blocking work that a shutdown has told to stop.
     ///
     /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process was paused.
     pub fn cause(&self) -> Option<&Error> {

@@ -114,6 +114,7 @@ mod sync;
 mod sys;
 mod tokens;
 mod wait;
+mod witness;
 
 use redsync_proto as protocol;
 

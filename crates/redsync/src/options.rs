@@ -133,6 +133,7 @@ impl Default for LockOptions {
 /// Generates the setters for `$carrier`. `$options` is the path of fields that leads to its [`LockOptions`].
 macro_rules! option_methods {
     ([$($parameter:ident)?] $carrier:ty, $($options:ident).*) => {
+        #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
         impl $(<$parameter>)? $carrier {
             /// How long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
             ///
@@ -147,7 +148,8 @@ macro_rules! option_methods {
             }
 
             /// How much longer than its expiry a lock stays closed if its holder **loses** it: through a crash, a suspended machine or
-            /// a broken network. Default: 0. After a release, the next client gets the lock at once.
+            /// a broken network. Default: 0. The lock also stays closed for this long after a `run` whose future was
+            /// dropped. After any other release, the next client gets the lock at once.
             ///
             /// Use it if the lock protects something that cannot compare [fences](crate::Fence): mail, a printer, another company's
             /// interface. Requests that a lost holder has sent then have this time to arrive, or to time out. Choose more than the
@@ -258,7 +260,8 @@ macro_rules! option_methods {
             /// Whether a restarted node must wait before it votes, because it may have forgotten another holder. It waits as long
             /// as the lock may stay closed: the expiry plus the [`lock_delay`](Self::lock_delay), or
             /// [`hold_at_least`](Self::hold_at_least) if that is longer, and the drift allowance. Default: on with several nodes,
-            /// and if a node can fail over, as with Sentinel. Off with one independent node.
+            /// and if a node can fail over, as with Sentinel. With one independent server, it applies only to a call
+            /// that has seen a holder before the restart; `false` turns that off too.
             ///
             /// The time depends on this client's options, unless [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all
             /// clients of a lock should use the same ones. Turn this off if the servers keep every write through a restart

@@ -20,7 +20,8 @@ use crate::node::identities::{Identities, Voter};
 use crate::node::prefixed::{Prefix, Prefixed};
 #[cfg(feature = "redis")]
 use crate::node::redis::connect::credentials::{Credentials, CredentialsFn};
-use crate::node::{self, ClientId, IntoNodes, Node, NodeFault};
+use crate::node::{self, ClientId, IntoNodes, IntoUrls, Node, NodeFault};
+use crate::options::LockOptions;
 use crate::protocol::{Expiry, OwnerLabel, Quorum};
 use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
@@ -29,7 +30,7 @@ use crate::tokens::this_process;
 /// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync: `Redsync`, `New`.
 ///
 /// Make one for the whole process and keep it. It is cheap to clone, and all clones share connections and background work. That
-/// work runs in the caller's tokio runtime, and moves to another caller's runtime if the first one ends or stalls.
+/// work runs in the callers' tokio runtimes. Each runtime that has used the client renews all its guards.
 ///
 /// **Do not** list a primary and its replicas as nodes. Nodes must not share data, because their votes must be independent.
 #[derive(Clone)]
@@ -54,7 +55,7 @@ impl Redsync {
     const MIN_IDENTIFY_GRACE: Duration = Duration::from_millis(8);
     const MAX_IDENTIFY_GRACE: Duration = Duration::from_millis(250);
 
-    /// Connects to the nodes with these URLs. Checks that a majority answers, and that no server is listed twice.
+    /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks that a majority answers, and that no server is listed twice.
     ///
     /// | URL | node |
     /// | --- | --- |
@@ -84,7 +85,7 @@ impl Redsync {
     /// # Cancel safety
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
-    pub async fn connect<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Self, Error> {
+    pub async fn connect<U>(urls: impl IntoUrls<U>) -> Result<Self, Error> {
         Self::builder().urls(urls).connect().await
     }
 
@@ -113,6 +114,8 @@ impl Redsync {
         Builder {
             nodes: Vec::new(),
             clock: None,
+            options: LockOptions::new(),
+            expiry: None,
             owner: None,
             prefix: String::new(),
             restart_guard: None,
@@ -125,7 +128,7 @@ impl Redsync {
 
     /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option themselves.
     pub fn has_restart_guard(&self) -> bool {
-        self.engine.defaults.restart_guard
+        self.engine.defaults.restart_guard == Some(true)
     }
 
     /// Connects to the nodes. Checks that a majority answers, and that no server is listed twice.
@@ -174,8 +177,8 @@ impl Redsync {
     /// Waits until background tasks have released the leases of all dropped guards and cancelled attempts, for `within` at most.
     /// Returns true if they have finished.
     ///
-    /// Call it before [`std::process::exit`], or to choose how long the program waits for these releases at its end. A runtime
-    /// that shuts down also waits for them, unless this call has timed out: up to 400 ms after the last reply, and 3 s in all.
+    /// Call it before [`std::process::exit`], or to choose how long the program waits for these releases at its end. The end of
+    /// `main` also waits for them, unless this call has timed out: up to 400 ms after the last reply, and 3 s in all.
     ///
     /// # Cancel safety
     ///
@@ -194,7 +197,10 @@ impl Redsync {
     ///
     /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for their guards.
     ///
-    /// Guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until). They can be extended and
+    /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking), is renewed until that
+    /// thread returns. Its [`LostSignal`](crate::LostSignal) ends within one expiry, so that the thread stops.
+    ///
+    /// Other guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until). They can be extended and
     /// unlocked. A program need not call this: the background ends by itself after the last `Redsync`, `Mutex` and `Guard` are
     /// dropped.
     ///
@@ -268,6 +274,8 @@ impl fmt::Debug for Redsync {
 pub struct Builder {
     nodes: Vec<NodeSource>,
     clock: Option<Arc<dyn Clock>>,
+    options: LockOptions,
+    expiry: Option<Duration>,
     owner: Option<String>,
     prefix: String,
     restart_guard: Option<bool>,
@@ -296,8 +304,8 @@ impl Builder {
     pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
 
     /// Adds the nodes with these URLs; see [`Redsync::connect`].
-    pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
-        self.nodes.extend(urls.into_iter().map(|url| NodeSource::Url(url.as_ref().to_owned())));
+    pub fn urls<U>(mut self, urls: impl IntoUrls<U>) -> Self {
+        self.nodes.extend(urls.into_urls().into_iter().map(NodeSource::Url));
         self
     }
 
@@ -342,6 +350,35 @@ impl Builder {
     /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
+        self
+    }
+
+    /// The options that all locks of this client start with. Each lock may change them, and its
+    /// [`with`](crate::Mutex::with) replaces them all.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use std::time::Duration;
+    /// use redsync::{LockOptions, Redsync};
+    ///
+    /// let options = LockOptions::new().wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
+    /// let redsync = Redsync::builder().urls("memory:").lock_options(options).connect().await?;
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also limits a
+    /// campaign or a leader, unless the election sets its own.
+    pub fn lock_options(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of that in
+    /// [`lock_options`](Self::lock_options). Default: 8 s.
+    pub fn expiry(mut self, expiry: Duration) -> Self {
+        self.expiry = Some(expiry);
         self
     }
 
@@ -428,7 +465,7 @@ impl Builder {
     /// # Errors
     ///
     /// * [`Error::InvalidUrl`].
-    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong owner label or prefix.
+    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong option, owner label or prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
         let paused = paused_clock(&self.nodes, self.clock.is_none());
@@ -469,14 +506,18 @@ impl Builder {
         let renewer = Renewer::new(Arc::clone(&clock));
         let may_fail_over = nodes.iter().any(|node| node.may_fail_over());
         let max_expiry = self.max_expiry.or(may_fail_over.then_some(Self::DEFAULT_MAX_EXPIRY));
+        let restart_guard = self.options.restart_guard.or(self.restart_guard);
+        let options = LockOptions { expiry: self.expiry.unwrap_or(self.options.expiry), ..self.options };
         let defaults = Defaults {
+            options,
             // With one independent node there is no quorum to protect, and each restart of it would delay all locks.
-            restart_guard: self.restart_guard.unwrap_or(quorum.nodes() > 1 || may_fail_over),
+            restart_guard: restart_guard.or((quorum.nodes() > 1 || may_fail_over).then_some(true)),
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
             owner,
             prefix,
         };
+        defaults.check_options()?;
         let (client, node_clocks) = (ClientId::random(), NodeClocks::new(quorum.nodes()));
         events::describe(&nodes);
         let is_described = AtomicBool::new(false);
@@ -491,6 +532,7 @@ impl Builder {
             renewer,
             client,
             node_clocks,
+            paces: (0..quorum.nodes()).map(|_| Arc::default()).collect(),
             defaults,
             is_described,
         };

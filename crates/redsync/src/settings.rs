@@ -17,6 +17,7 @@ use crate::protocol::{
 };
 use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{WaitLimit, WaitMode};
+use crate::witness::CallWitness;
 
 /// The validated options of one lock, merged with the [`Defaults`].
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub(crate) struct Settings {
     pub(crate) confirm_grants: bool,
     /// How long the votes of a restarted node are withheld, if they are.
     pub(crate) quarantine: Option<Quarantine>,
+    /// Present if the restart guard is off by default, and not by the program's choice.
+    pub(crate) witness: Option<CallWitness>,
     max_expiry: Option<Expiry>,
     timing: Timing,
     owner: OwnerLabel,
@@ -49,7 +52,8 @@ impl Settings {
         defaults: &Defaults,
     ) -> Result<Self, InvalidOption> {
         defaults.check_name(&name)?;
-        let restart_guard = options.restart_guard.unwrap_or(defaults.restart_guard);
+        let choice = options.restart_guard.or(defaults.restart_guard);
+        let restart_guard = choice == Some(true);
         let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
         let timing = Timing::of(Expiry::new(options.expiry)?, &options, max_expiry)?;
         let (limit, wait_mode) = options.wait.checked()?;
@@ -64,7 +68,8 @@ impl Settings {
             wait_mode,
             restart_guard,
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
-            quarantine: restart_guard.then(|| options.quarantine(timing, max_expiry)),
+            quarantine: (choice != Some(false)).then(|| options.quarantine(timing, max_expiry)),
+            witness: choice.is_none().then(CallWitness::default),
             max_expiry,
             timing,
             owner: options.owner.as_ref().map_or_else(|| Ok(defaults.owner.clone()), OwnerLabel::new)?,
@@ -233,8 +238,11 @@ impl LockOptions {
 /// The client-wide options, which apply where a lock does not set its own.
 #[derive(Debug)]
 pub(crate) struct Defaults {
+    /// What each lock starts with.
+    pub(crate) options: LockOptions,
     pub(crate) owner: OwnerLabel,
-    pub(crate) restart_guard: bool,
+    /// `None` on one server that cannot fail over, unless the program has chosen.
+    pub(crate) restart_guard: Option<bool>,
     /// The longest expiry of any client, if there is such a limit.
     pub(crate) max_expiry: Option<Expiry>,
     pub(crate) confirm_grants: bool,
@@ -242,6 +250,13 @@ pub(crate) struct Defaults {
 }
 
 impl Defaults {
+    /// Fails if no lock could use the default options. Only a lock can tell whether they fit `max_expiry`.
+    pub(crate) fn check_options(&self) -> Result<(), InvalidOption> {
+        let timing = Timing::of(Expiry::new(self.options.expiry)?, &self.options, None)?;
+        self.options.wait.checked()?;
+        self.options.check_times(timing.expiry)
+    }
+
     /// Fails if prefix and name together are not a valid key. Callers check this before they send any request.
     #[inline]
     pub(crate) fn check_name(&self, name: &LockName) -> Result<(), InvalidOption> {

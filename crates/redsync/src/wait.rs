@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::{Instant, InvalidOption, RetryDelay};
+use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 
 /// How long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and in which way. Default: [`Wait::forever`].
 ///
@@ -35,6 +35,35 @@ use crate::protocol::{Instant, InvalidOption, RetryDelay};
 pub struct Wait {
     limit: WaitLimit,
     delay: Option<Delay>,
+    has_whole_first_try: bool,
+}
+
+/// How the limit of a wait applies to one try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TryLimit {
+    /// Only the time-outs of connections and requests apply.
+    None,
+    /// The first try, in which a distant server may take a few round trips longer; see `engine::connect`.
+    First(Instant),
+    Later(Instant),
+}
+
+impl TryLimit {
+    /// The limit for the later tries of a wait that lasts until `end`.
+    pub(crate) fn later(end: Option<Instant>) -> Self {
+        end.map_or(Self::None, Self::Later)
+    }
+
+    pub(crate) const fn end(self) -> Option<Instant> {
+        match self {
+            Self::None => None,
+            Self::First(end) | Self::Later(end) => Some(end),
+        }
+    }
+
+    pub(crate) const fn is_first(self) -> bool {
+        matches!(self, Self::First(_))
+    }
 }
 
 /// When `lock` gives up.
@@ -62,22 +91,29 @@ pub(crate) enum WaitMode {
 impl Wait {
     /// Waits as long as it takes. The default.
     pub const fn forever() -> Self {
-        Self { limit: WaitLimit::Unbounded, delay: None }
+        Self { limit: WaitLimit::Unbounded, delay: None, has_whole_first_try: false }
     }
 
     /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync: a context with a deadline.
     ///
-    /// The limit never interrupts the first try, so a short wait gets every lock that [`try_lock`](crate::Mutex::try_lock) would
-    /// get. For a hard deadline, use [`lock_unless`](crate::Mutex::lock_unless).
+    /// The limit is a deadline, also while servers are silent. There are two exceptions, so that a short wait
+    /// still gets a free lock:
+    ///
+    /// * A limit under 50 ms does not interrupt the first try, which is then as long as that of
+    ///   [`try_lock`](crate::Mutex::try_lock).
+    /// * In the first try, a server that has answered before gets four of its round trips for each step of
+    ///   connecting and for each request, but no more than a request's time-out.
+    ///
+    /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
-        Self { limit: WaitLimit::UpTo(duration), delay: None }
+        Self { limit: WaitLimit::UpTo(duration), delay: None, has_whole_first_try: false }
     }
 
     /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between them. Go's redsync makes 32.
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
-        Self { limit: WaitLimit::Tries(tries), delay: None }
+        Self { limit: WaitLimit::Tries(tries), delay: None, has_whole_first_try: false }
     }
 
     /// Polls with this pause between two tries: more than zero, up to an hour.
@@ -95,6 +131,14 @@ impl Wait {
     #[must_use]
     pub fn retry_delay_fn(self, function: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
         Self { delay: Some(Delay::Function(RetryDelay::function(function))), ..self }
+    }
+
+    /// Does not let the limit interrupt the first try. The wait then gets every lock that
+    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's address. If the
+    /// servers are silent, it may end a few seconds late.
+    #[must_use]
+    pub fn with_whole_first_try(self) -> Self {
+        Self { has_whole_first_try: true, ..self }
     }
 
     /// Validates the limit and the retry delay, and decides between queueing and polling.
@@ -120,6 +164,16 @@ impl Wait {
         match self.limit {
             WaitLimit::UpTo(limit) => Some(began + limit),
             WaitLimit::Tries(_) | WaitLimit::Unbounded => None,
+        }
+    }
+
+    /// The limit for the first try of a wait that started at `began`.
+    pub(crate) fn first_try(&self, began: Instant) -> TryLimit {
+        match self.limit {
+            WaitLimit::UpTo(limit) if limit >= RequestTimeout::LEAST && !self.has_whole_first_try => {
+                TryLimit::First(began + limit)
+            }
+            _ => TryLimit::None,
         }
     }
 }

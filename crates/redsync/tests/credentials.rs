@@ -149,3 +149,21 @@ async fn a_wrong_or_missing_password_file_fails_at_once_and_shows_no_secret() {
     }
     assert!(!format!("{:?}", Credentials::new("app", "hunter2")).contains("hunter2"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_while_the_function_panics() {
+    let (server, is_broken) = (server(), Arc::new(Mutex::new(false)));
+    let shared = Arc::clone(&is_broken);
+    let builder = Redsync::builder().urls(server.url()).credentials(move |_| {
+        assert!(
+            !*shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner),
+            "the test asked for this"
+        );
+        async { Ok(Credentials::new("app", "token-one")) }
+    });
+    let guard = builder.build().unwrap().mutex("name").timeout_factor(0.25).lock().await.unwrap();
+
+    *is_broken.lock().unwrap() = true;
+
+    survives_a_new_connection(&server, &guard).await;
+}

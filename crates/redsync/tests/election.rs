@@ -311,3 +311,50 @@ fn a_program_without_async_leads_and_observes() {
 fn the_example_runs() {
     example::main().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_a_campaign_at_once_and_lets_the_leader_finish_under_its_lock() {
+    let redsync = redsync::Redsync::connect("memory:").await.unwrap();
+    let (election, began) = (redsync.election("scheduler"), tokio::time::Instant::now());
+    let candidate = async || {
+        let led = election.lead_until(sleep(Duration::from_secs(60)), |leadership| async move {
+            leadership.stop_requested().await;
+            // The last step outlasts the expiry.
+            sleep(Duration::from_secs(30)).await;
+            "finished"
+        });
+        (led.await.unwrap(), began.elapsed().as_secs())
+    };
+
+    let ended = tokio::join!(biased; candidate(), candidate());
+
+    assert_eq!(ended, ((Some("finished"), 90), (None, 60)));
+    assert!(redsync.inspect("scheduler").await.unwrap().holder().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_a_campaign_during_an_outage() {
+    let node = redsync::node::MemoryNode::new();
+    let election = redsync::Redsync::new(node.clone()).unwrap().election("scheduler");
+    node.set_down(true);
+
+    let led = election.lead_until(sleep(Duration::from_secs(60)), |_| async {}).await;
+
+    assert_eq!(led.unwrap(), None);
+}
+
+#[test]
+fn a_stop_reaches_the_work_of_a_blocking_leader() {
+    let election = redsync::blocking::Redsync::connect("memory:").unwrap().election("scheduler");
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    let mut stop = Some(stop);
+
+    let led = election.lead_until(stopped, |leadership, _| {
+        let before = leadership.stop_requested(Duration::ZERO);
+        stop.take().unwrap().send(()).unwrap();
+        (before, leadership.stop_requested(DEADLINE))
+    });
+
+    assert_eq!(led.unwrap(), Some((false, true)));
+    assert_eq!(election.lead_until(async {}, |_, _| ()).unwrap(), None);
+}

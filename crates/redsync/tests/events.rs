@@ -722,3 +722,77 @@ fn withheld_votes_are_counted() {
     }
     assert_eq!(metrics["redsync_acquisitions_total{outcome=no_quorum}"], 1.0);
 }
+
+#[test]
+fn each_loss_is_logged_with_its_reason() {
+    const SECOND: Duration = Duration::from_secs(1);
+    let reason_of = |case: &str| {
+        let (clock, case) = (redsync::clock::DrivenClock::new(), case.to_owned());
+        let node = redsync::node::MemoryNode::with_clock(clock.clone());
+        let redsync = Redsync::builder().nodes(node.clone()).clock(clock.clone()).build().unwrap();
+        let log = log_of(|| async {
+            let mutex = redsync.mutex("orders").renew(case != "off").max_hold(20 * SECOND);
+            let guard = mutex.lock().await.unwrap();
+            match &*case {
+                "gone" | "unlocked" => mutex.release(&guard.lease()).await.unwrap(),
+                "down" => node.set_down(true),
+                "shutdown" => _ = redsync.shutdown().await,
+                "stalled" => clock.advance(9 * SECOND),
+                _ => {}
+            }
+            if case == "unlocked" {
+                return drop(guard.unlock().await);
+            }
+            for _ in 0..200 {
+                clock.advance(SECOND / 8);
+                for _ in 0..5 {
+                    tokio::task::yield_now().await;
+                }
+            }
+        });
+        log.only("lock lost").fields["reason"].clone()
+    };
+
+    assert_eq!(reason_of("gone"), "a renewal found the key gone");
+    assert_eq!(reason_of("unlocked"), "the release found the key gone");
+    assert_eq!(reason_of("down"), "too few nodes confirmed the renewals");
+    assert_eq!(reason_of("off"), "renewal is off");
+    assert_eq!(reason_of("held"), "max_hold is over");
+    assert_eq!(reason_of("shutdown"), "redsync was shut down");
+    assert_eq!(reason_of("stalled"), "the process or its runtimes stood still");
+}
+
+#[test]
+fn a_loss_that_only_the_release_shows_is_counted() {
+    let (server, redsync) = one_server();
+    let mutex = redsync.mutex("orders").expiry(Duration::from_secs(300));
+
+    let metrics = metrics_of(|| async {
+        mutex.run(async { server.flushall() }).await.unwrap();
+        mutex.clone().hold_at_least(Duration::from_secs(60)).run(async { server.flushall() }).await.unwrap();
+        let guard = mutex.lock().await.unwrap();
+        server.set("orders", "another", None);
+        drop(guard);
+        assert!(redsync.drain(Duration::from_secs(10)).await);
+    });
+
+    assert_eq!(metrics["redsync_losses_total{}"], 3.0);
+}
+
+#[test]
+fn a_release_that_is_sent_again_counts_no_loss() {
+    let (server, redsync) = one_server();
+
+    let log = log_of(|| async {
+        let guard = redsync.mutex("orders").expiry(Duration::from_secs(300)).lock().await.unwrap();
+        // The unlock is dropped after its first poll, which sends the request. The drop sends another.
+        tokio::select! {
+            biased;
+            _ = guard.unlock() => {}
+            () = async {} => {}
+        }
+        assert!(redsync.drain(Duration::from_secs(10)).await);
+    });
+
+    assert_eq!((log.named("lock lost").len(), server.get("orders")), (0, None));
+}

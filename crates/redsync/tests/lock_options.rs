@@ -348,3 +348,29 @@ async fn a_shuffled_lock_asks_all_nodes() {
         assert!(servers.iter().all(|server| server.get("name").is_none()));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_kind_of_lock_starts_with_the_options_of_the_builder() {
+    let (minute, options) = (Duration::from_secs(60), redsync::LockOptions::new().payload("shared"));
+    let builder = redsync::Redsync::builder().urls("memory:").expiry(minute).lock_options(options);
+    let redsync = builder.build().unwrap();
+    let has_defaults = |guard: &redsync::Guard| {
+        guard.lease().expiry() == minute && guard.token().as_str().contains("shared")
+    };
+
+    assert!(has_defaults(&redsync.mutex("a").lock().await.unwrap()));
+    assert!(has_defaults(&redsync.rw_mutex("b").read().lock().await.unwrap()));
+    assert!(redsync.lock_all(["c", "d"]).lock().await.unwrap().iter().all(has_defaults));
+    assert!(redsync.semaphore("e", 2).acquire().await.unwrap().guards().iter().all(has_defaults));
+    assert!(has_defaults(redsync.once("f", minute).begin().await.unwrap().unwrap().guard()));
+    assert_eq!(redsync.election("g").campaign().await.unwrap().guard().lease().expiry(), minute);
+    let own = redsync.once("h", minute).expiry(2 * minute).begin().await.unwrap().unwrap();
+    assert_eq!(own.guard().lease().expiry(), 2 * minute);
+}
+
+#[test]
+fn the_builder_refuses_a_wrong_default() {
+    let built = redsync::Redsync::builder().urls("memory:").expiry(Duration::ZERO).build();
+
+    assert!(built.unwrap_err().to_string().starts_with("invalid expiry"));
+}

@@ -60,18 +60,38 @@ async fn a_minority_that_hangs_while_connecting_delays_no_first_try() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_was_forgotten_on_the_way_does_not_use_up_a_try() {
     let server = RedisServer::start();
-    for wait in [Wait::tries(1), Wait::up_to(Duration::from_millis(1))] {
+    let forgotten = async || {
         let proxy = Proxy::before(&server);
-        // The time for a new connection is reckoned from the first.
-        proxy.delay(Duration::from_millis(50));
-        let mutex = over([proxy.url()]).mutex("name").wait(wait);
-        mutex.lock().await.unwrap().unlock().await.unwrap();
-        // After a second, a connection counts as idle.
-        sleep(Duration::from_millis(1_200)).await;
+        let options = LockOptions::new().timeout_factor(0.25);
+        let redsync = Redsync::builder().urls(proxy.url()).lock_options(options).connect().await.unwrap();
         proxy.half_open();
-        mutex.lock().await.unwrap().unlock().await.unwrap();
+        (proxy, redsync)
+    };
+    let try_with = async |attempt: u32| {
+        let (proxy, redsync) = forgotten().await;
+        let short = Duration::from_millis(1);
+        match attempt {
+            0 => drop(redsync.mutex("try").lock_now().await.unwrap()),
+            1 => drop(redsync.mutex("wait").wait(short).lock().await.unwrap()),
+            2 => drop(redsync.lock_all(["a", "b"]).lock_now().await.unwrap()),
+            _ => drop(redsync.semaphore("pool", 2).acquire_now().await.unwrap()),
+        }
         assert_eq!(proxy.connections(), 2);
-    }
+    };
+
+    tokio::join!(try_with(0), try_with(1), try_with(2), try_with(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_try_waits_for_a_new_connection_that_is_slower_than_the_forgotten_one() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    let redsync = Redsync::connect(proxy.url()).await.unwrap();
+    let mutex = redsync.mutex("name").timeout_factor(0.25);
+    proxy.half_open();
+    proxy.delay_new(Duration::from_millis(100));
+
+    mutex.lock_now().await.unwrap().unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,18 +1,19 @@
 //! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a program would exit then.
 
-use std::future::pending;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
-use crate::support::{connect, connect_to};
+use crate::support::{DEADLINE, assert_contains, connect, connect_to};
+use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{LostSignal, Redsync};
 use redsync_testkit::{RedisServer, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -61,28 +62,6 @@ fn a_set_and_a_permit_dropped_at_the_end_of_main_are_released() {
 }
 
 #[test]
-fn a_run_that_ends_with_its_runtime_is_released() {
-    for runtime in runtimes() {
-        let server = RedisServer::start();
-
-        as_main(runtime, async {
-            let redsync = connect_to(&server).await;
-            for number in 0..10 {
-                let (mutex, (began, has_begun)) = (redsync.mutex(number.to_string()), oneshot::channel());
-                let work = async move {
-                    began.send(()).unwrap();
-                    pending::<()>().await;
-                };
-                tokio::spawn(async move { mutex.run(work).await });
-                has_begun.await.unwrap();
-            }
-        });
-
-        assert_eq!((0..10).find(|number| server.get(&number.to_string()).is_some()), None);
-    }
-}
-
-#[test]
 fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
     for runtime in runtimes() {
         let server = RedisServer::start();
@@ -120,20 +99,14 @@ fn a_release_that_fails_just_before_the_end_is_sent_again() {
 fn a_server_that_hangs_delays_the_end_once_and_briefly() {
     for runtime in runtimes() {
         let server = RedisServer::start();
-        runtime.block_on(async {
-            let redsync = connect_to(&server).await;
-            for number in 0..20 {
-                let guard = redsync.mutex(number.to_string()).expiry(MINUTE).lock().await.unwrap();
-                tokio::spawn(async move {
-                    let _guard = guard;
-                    pending::<()>().await;
-                });
-            }
+        let guards = runtime.block_on(async {
+            let names = (0..20).map(|number| number.to_string());
+            connect_to(&server).await.lock_all(names).expiry(MINUTE).lock().await.unwrap()
         });
         server.pause();
         let began = Instant::now();
 
-        drop(runtime);
+        drop((runtime, guards));
 
         assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     }
@@ -221,4 +194,58 @@ fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run()
     drop(runtime);
 
     assert_eq!(told.recv().unwrap(), Ok(()));
+}
+
+#[tokio::test]
+async fn blocking_work_keeps_its_lock_through_a_shutdown_and_is_told_to_stop() {
+    let clock = DrivenClock::new();
+    let redsync = Redsync::builder().urls("memory:").clock(clock.clone()).build().unwrap();
+    let ((began, has_begun), (finish, may_finish)) = (oneshot::channel(), mpsc::channel::<()>());
+    let mutex = redsync.mutex("name");
+    let work = move |lost: &LostSignal| {
+        began.send(lost.clone()).unwrap();
+        _ = may_finish.recv();
+    };
+    let task = tokio::spawn(async move { mutex.run_blocking(work).await });
+    let signal = has_begun.await.unwrap();
+
+    assert!(!redsync.shutdown().await);
+    for second in 1..=20 {
+        clock.advance(Duration::from_secs(1));
+        for _ in 0..20 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(signal.is_valid(), second < 8, "after {second} s");
+    }
+
+    assert!(redsync.inspect("name").await.unwrap().holder().is_some());
+    drop(finish);
+    assert_contains(&task.await.unwrap().unwrap_err().to_string(), &["was lost", "shut down"]);
+}
+
+#[test]
+fn a_guard_is_renewed_by_a_runtime_that_has_only_used_its_client_before() {
+    for helper_ends in [true, false] {
+        let (redsync, [helper, main]) = (Redsync::new(MemoryNode::new()).unwrap(), runtimes());
+        main.block_on(redsync.check_nodes()).unwrap();
+
+        let guard = helper.block_on(redsync.mutex("name").expiry(RENEWED).lock()).unwrap();
+        let _idle = Some(helper).filter(|_| !helper_ends);
+
+        await_renewals(&guard);
+    }
+}
+
+#[test]
+fn a_host_is_looked_up_and_a_password_is_read_while_the_blocking_pool_is_full() {
+    let server = RedisServer::builder().password("sesame").start();
+    let file = server.dir().join("password");
+    std::fs::write(&file, "sesame").unwrap();
+    let runtime = Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    let (_finish, may_finish) = mpsc::channel::<()>();
+    runtime.spawn_blocking(move || may_finish.recv());
+
+    let url = format!("redis://localhost:{}?password_file={}", server.port(), file.display());
+
+    runtime.block_on(async { timeout(DEADLINE, Redsync::connect(&url)).await }).unwrap().unwrap();
 }

@@ -68,3 +68,36 @@ async fn a_client_certificate_works_under_each_name_and_in_one_file_with_its_key
         while_locked(&server, &format!("rediss://localhost:{}?{files}", server.tls_port())).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_without_a_password_locks_on_a_server_without_logins() {
+    let server = RedisServer::start();
+    for login in ["app@", "app:@", "default@"] {
+        for parameters in ["", "?protocol=2"] {
+            let said =
+                while_locked(&server, &format!("redis://{login}{}{parameters}", server.address())).await;
+            assert_contains(&said, &["user=default"]);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_word_alone_is_a_password() {
+    let server = RedisServer::builder().password("sesame").start();
+    let url = |login| format!("redis://{login}@{}", server.address());
+
+    while_locked(&server, &url("sesame")).await;
+    for wrong in ["simsalabim", "app:"] {
+        let error = over([url(wrong)]).mutex("name").lock().await.unwrap_err();
+        assert!(error.remedy().is_some() && !format!("{error} {error:?}").contains("simsalabim"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_password_of_a_user_is_refused_on_a_server_without_logins() {
+    let server = RedisServer::start();
+
+    let connected = redsync::Redsync::connect(format!("redis://app:wrong@{}", server.address())).await;
+
+    assert_eq!(connected.unwrap_err().remedy(), Some(redsync::Remedy::Access));
+}

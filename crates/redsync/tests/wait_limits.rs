@@ -1,10 +1,12 @@
-//! Wait limits that end while healthy nodes still work on a request. The error does not blame these nodes.
+//! The limit of a wait. It is a deadline for silent nodes. It does not cost a free lock on distant ones, and its
+//! error does not blame healthy nodes that still work on a request.
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, connect, over};
+use crate::support::timing::timed_without_stalls;
+use crate::support::{DEADLINE, cluster, connect, over};
 use redsync::clock::{Clock, SystemClock};
-use redsync::{ErrorKind, Wait};
+use redsync::{Error, ErrorKind, LockOptions, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 
 /// The round trip time to each node.
@@ -75,5 +77,94 @@ async fn a_wait_shorter_than_a_round_trip_gets_a_free_lock() {
     for mutex in crate::support::both_ways(&mutex, Wait::up_to(ROUND_TRIP), Duration::from_millis(1)) {
         mutex.lock().await.unwrap().unlock().await.unwrap();
         mutex.fenced().lock().await.unwrap().unlock().await.unwrap();
+    }
+}
+
+/// Waits for a free lock of each kind at once, for `limit`. A request's time-out is 2 s.
+async fn wait_for_each_kind(redsync: &Redsync, round: &str, limit: Wait) -> [Result<(), Error>; 6] {
+    let options = LockOptions::new().timeout_factor(0.25).wait(limit.clone());
+    let name = |kind: &str| format!("{round}-{kind}");
+    let mutex = |kind| redsync.mutex(name(kind)).with(options.clone());
+    let polling = limit.retry_delay(Duration::from_millis(10));
+    let all = |kind| redsync.lock_all([name(kind), name(kind) + "2"]).with(options.clone());
+    let job = redsync.once(name("job"), Duration::from_secs(60)).with(options.clone());
+    tokio::join!(
+        async { mutex("queue").fenced().lock().await.map(drop) },
+        async { mutex("poll").wait(polling.clone()).lock().await.map(drop) },
+        async { all("all").lock().await.map(drop) },
+        async { all("poll-all").wait(polling.clone()).lock().await.map(drop) },
+        async { redsync.semaphore(name("pool"), 2).with(options.clone()).acquire().await.map(drop) },
+        async { job.begin().await.map(drop) },
+    )
+    .into()
+}
+
+/// Fails unless all waits end at their limit after `silence`: at the first use, on an open connection, and on
+/// one that is being replaced.
+async fn assert_deadline_holds(urls: &[String], silence: impl FnOnce()) {
+    let (unused, connected) = (over(urls.to_vec()), over(urls.to_vec()));
+    for locked in wait_for_each_kind(&connected, "before", DEADLINE.into()).await {
+        locked.unwrap();
+    }
+    silence();
+
+    for (round, redsync) in [("first", &unused), ("open", &connected), ("replaced", &connected)] {
+        let waiting = wait_for_each_kind(redsync, round, Duration::from_millis(100).into());
+        let (took, locked) = timed_without_stalls(waiting).await;
+
+        // Without the deadline, a wait takes a request's time-out or more.
+        assert!(took < Duration::from_millis(1_500), "{round}: {took:?}");
+        for (kind, error) in locked.into_iter().map(Result::unwrap_err).enumerate() {
+            assert_eq!(error.kind(), ErrorKind::NoQuorum, "{round}, kind {kind}: {error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_kind_of_wait_ends_at_its_limit_on_silent_servers() {
+    for servers in [servers(1), servers(3)] {
+        let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
+        assert_deadline_holds(&urls, || servers.iter().take(2).for_each(RedisServer::pause)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_kind_of_wait_ends_at_its_limit_on_a_silent_cluster() {
+    let server = cluster();
+    assert_deadline_holds(&[format!("redis+cluster://{}", server.address())], || server.pause()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_kind_of_wait_ends_at_its_limit_while_sentinels_name_a_silent_primary() {
+    let server = RedisServer::start();
+    let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", server.port()).start();
+    assert_deadline_holds(&[format!("redis+sentinel://{}/main", sentinel.address())], || server.pause())
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_kind_of_wait_gets_a_free_lock_on_a_distant_server_that_keeps_answering() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    proxy.delay(Duration::from_millis(450));
+    let redsync = over([proxy.url()]);
+
+    // Connecting and a request take three round trips. Later, the server is known to be far.
+    for (round, limit) in [("first", 1_200), ("known", 50)] {
+        for locked in wait_for_each_kind(&redsync, round, Duration::from_millis(limit).into()).await {
+            locked.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_with_a_whole_first_try_outlasts_a_slow_first_answer() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    proxy.delay(Duration::from_millis(300));
+    let wait = Wait::up_to(Duration::from_millis(50)).with_whole_first_try();
+
+    for locked in wait_for_each_kind(&over([proxy.url()]), "first", wait).await {
+        locked.unwrap();
     }
 }

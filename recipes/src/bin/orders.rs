@@ -1,6 +1,7 @@
 //! A service that charges each order once, however many instances run.
 //!
-//! Each order has a lock, and PostgreSQL compares its fences. One instance leads. `docs/recipes.md` says how to run it.
+//! Each order has a lock, and PostgreSQL compares its fences. One instance leads. `docs/in-a-service.md`
+//! explains the parts, and `docs/recipes.md` says how to run it.
 
 use std::env;
 use std::error::Error;
@@ -12,50 +13,49 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use redsync::{Fence, LockOptions, Redsync};
+use redsync::{ErrorKind, Fence, Redsync};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::Type;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let mut terminate = signal(SignalKind::terminate())?;
     let prometheus = PrometheusBuilder::new().install_recorder()?;
     tokio::spawn(drain_histograms(prometheus.clone()));
 
-    let locks = Redsync::connect([setting("REDIS_URL")?]).await?;
+    // `build` does not connect, so the service starts while Redis is down.
+    let expiry = Duration::from_secs(env::var("EXPIRY_SECONDS").map_or(Ok(8), |text| text.parse())?);
+    let locks = Redsync::builder().urls(setting("REDIS_URL")?).expiry(expiry).build()?;
 
     let (database, connection) = tokio_postgres::connect(&setting("DATABASE_URL")?, NoTls).await?;
     let connection = tokio::spawn(connection);
-    let expiry = Duration::from_secs(env::var("EXPIRY_SECONDS").map_or(Ok(8), |text| text.parse())?);
-    let service = Arc::new(Service { locks, database, expiry });
+    let (stop, stopped) = watch::channel(());
+    let service = Arc::new(Service { locks: locks.clone(), database, _stopped: stopped.clone() });
 
     let routes = Router::new()
         .route("/orders/{order}/charges/{request}", post(answer))
         .route("/metrics", get(move || std::future::ready(prometheus.render())))
-        .with_state(Arc::clone(&service));
+        .with_state(service);
     let listener = TcpListener::bind(setting("LISTEN")?).await?;
     println!("listens on {}", listener.local_addr()?);
 
-    let mut leader = tokio::spawn(Arc::clone(&service).lead());
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, routes).with_graceful_shutdown(async { _ = stopped.await });
-    let server = tokio::spawn(server.into_future());
+    let mut leader = tokio::spawn(lead(locks, stopped.clone()));
+    let server = axum::serve(listener, routes).with_graceful_shutdown(changed(stopped));
+    tokio::spawn(server.into_future());
     let reason = tokio::select! {
         _ = terminate.recv() => Ok(()),
         ended = &mut leader => Err(format!("the leader's task ended: {ended:?}")),
         ended = connection => Err(format!("the connection to PostgreSQL ended: {ended:?}")),
     };
 
-    // The next leader starts at once. Open requests finish before `shutdown`, because it ends their renewals.
-    leader.abort();
-    drop(stop);
-    server.await??;
-    if !service.locks.shutdown().await {
-        eprintln!("some locks are not released; they expire within {expiry:?}");
-    }
+    // The server, each charge and the leader have a receiver, so the channel closes when all are done.
+    stop.send_replace(());
+    stop.closed().await;
     Ok(reason?)
 }
 
@@ -63,44 +63,60 @@ async fn answer(
     State(service): State<Arc<Service>>,
     Path((order, request)): Path<(i64, String)>,
 ) -> (StatusCode, &'static str) {
-    match service.charge_once(order, &request).await {
-        Ok(true) => (StatusCode::OK, "the order is paid\n"),
-        Ok(false) => (StatusCode::SERVICE_UNAVAILABLE, "this request charged nothing; repeat it\n"),
-        Err(error) => {
-            eprintln!("order {order}: {error:?}");
+    // In a task of its own, so that a client's disconnect does not cancel the charge.
+    let charged = tokio::spawn(async move { service.charge_once(order, &request).await }).await;
+    match charged {
+        Ok(Ok(Ok(true))) => (StatusCode::OK, "the order is paid\n"),
+        Ok(Err(redsync::Error::Taken { .. }) | Ok(Ok(false))) => {
+            (StatusCode::CONFLICT, "another request is charging this order; this one charged nothing\n")
+        }
+        Ok(Err(error)) if error.kind() != ErrorKind::Lost => {
+            eprintln!("{error}");
+            (StatusCode::SERVICE_UNAVAILABLE, "this request charged nothing; repeat it\n")
+        }
+        // The charge may be written, or still on its way. A repeated request reads which it is.
+        unknown => {
+            eprintln!("order {order}: {unknown:?}");
             (StatusCode::INTERNAL_SERVER_ERROR, "the outcome is unknown; repeat the request\n")
         }
     }
 }
 
+async fn lead(locks: Redsync, stopped: watch::Receiver<()>) -> Result<(), redsync::Error> {
+    // No fence protects this work, and a restarted server may have forgotten the leader.
+    let election = locks.election("lock:orders:leader").restart_guard(true);
+    let work = election.lead_until(changed(stopped.clone()), |leadership| async move {
+        println!("leads in term {}", leadership.term());
+        // Stands for what only one instance may do, such as sending the charges to the bank.
+        leadership.stop_requested().await;
+    });
+    work.await.map(drop)
+}
+
+async fn changed(mut stopped: watch::Receiver<()>) {
+    _ = stopped.changed().await;
+}
+
 struct Service {
     locks: Redsync,
     database: tokio_postgres::Client,
-    expiry: Duration,
+    /// Keeps `main` waiting while a charge has the service.
+    _stopped: watch::Receiver<()>,
 }
 
+/// True if the order is paid, and false if the database has refused this request's charge.
+type Charged = Result<bool, tokio_postgres::Error>;
+
 impl Service {
-    /// Returns true if the order is paid, and false if this request has charged nothing and never will.
-    async fn charge_once(&self, order: i64, request: &str) -> Result<bool, tokio_postgres::Error> {
-        let mutex = self
-            .locks
-            .mutex(format!("lock:orders:{order}"))
-            .expiry(self.expiry)
-            .wait(Duration::from_secs(10));
+    async fn charge_once(&self, order: i64, request: &str) -> Result<Charged, redsync::Error> {
+        let mutex = self.locks.mutex(format!("lock:orders:{order}"));
+        let mutex = mutex.wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
-        let mut granted = None;
-        let outcome = mutex.run(|fence| self.charge(order, request, *granted.insert(fence))).await;
-        match (outcome.inspect_err(|error| eprintln!("{error}")), granted) {
-            (Ok(paid), _) => paid,
-            // The lock was lost, so only the database knows the outcome. The charge may still be on its way there.
-            // The next fence refuses it, and admits every later holder.
-            (Err(_), Some(fence)) => self.raise_fence(order, fence.as_i64() + 1).await,
-            (Err(_), None) => Ok(false),
-        }
+        mutex.run(|fence| self.charge(order, request, fence)).await
     }
 
-    async fn charge(&self, order: i64, request: &str, fence: Fence) -> Result<bool, tokio_postgres::Error> {
+    async fn charge(&self, order: i64, request: &str, fence: Fence) -> Charged {
         let fence = fence.as_i64();
         if self.raise_fence(order, fence).await? {
             return Ok(true);
@@ -123,18 +139,6 @@ impl Service {
         let read = "INSERT INTO orders (id, fence) VALUES ($1, $2)
                     ON CONFLICT (id) DO UPDATE SET fence = greatest(orders.fence, $2) RETURNING paid";
         self.database.query_one(read, &[&order, &fence]).await?.try_get(0)
-    }
-
-    async fn lead(self: Arc<Self>) -> Result<(), redsync::Error> {
-        // No fence protects this work, and a restarted server may have forgotten the leader.
-        let options = LockOptions::new().expiry(self.expiry).restart_guard(true);
-        let election = self.locks.election("lock:orders:leader").with(options);
-        let work = election.lead(|leadership| async move {
-            println!("leads in term {}", leadership.term());
-            // Stands for what only one instance may do, such as sending the charges to the bank.
-            std::future::pending::<()>().await;
-        });
-        work.await
     }
 }
 

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use redsync::inspect::{LastRun, LockState};
-use redsync::{Error, Guards, Guess, NodeError, Once};
+use redsync::{Error, Guards, Guess, NodeError, Once, Wait};
 use redsync_proto::words::in_words;
 use serde_json::json;
 use tokio::time::sleep;
@@ -116,7 +116,7 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
         args.run.acquire.wait
     };
     if let Some(limit) = limit {
-        options = options.wait(limit);
+        options = options.wait(Wait::up_to(limit).with_whole_first_try());
     }
     let job = fleet.redsync.once(&args.run.name, args.every).with(options);
     let job = if args.at_most_once { job.at_most_once() } else { job };

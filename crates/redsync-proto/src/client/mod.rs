@@ -8,3 +8,4 @@ pub(crate) mod race;
 pub(crate) mod retry;
 pub mod timetable;
 pub(crate) mod validity;
+pub(crate) mod witness;

@@ -2,12 +2,16 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
 use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
-use crate::primitives::election::{Election as AsyncElection, LeaderState, Observer as AsyncObserver};
+use crate::primitives::election::{
+    Election as AsyncElection, LeaderState, Leadership as AsyncLeadership, Observer as AsyncObserver,
+};
+use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 
 /// An election by name. The blocking form of [`redsync::Election`](crate::Election), with the same options.
@@ -51,7 +55,7 @@ impl Election {
     pub fn campaign(&self) -> Result<Leadership, Error> {
         let election = self.election.clone();
         let leadership = self.thread.wait_for(async move { election.campaign().await })?;
-        Ok(Leadership { guard: Guard::of(leadership.guard, &self.thread) })
+        Ok(Leadership::of(leadership, &self.thread))
     }
 
     /// Calls `work` when this candidate leads, and returns its result; see [`redsync::Election::lead`](crate::Election::lead).
@@ -62,11 +66,30 @@ impl Election {
         loop {
             let election = self.election.clone();
             let won = self.thread.wait_for(async move { election.campaign_through_outages().await })?;
-            let leadership = Leadership { guard: Guard::of(won.guard, &self.thread) };
-            if let Ok(output) = leadership.run(|lost| work(&leadership, lost)) {
-                // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
-                let _ = leadership.resign();
+            if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
                 return Ok(output);
+            }
+        }
+    }
+
+    /// As [`lead`](Election::lead), until `stop` completes; see
+    /// [`redsync::Election::lead_until`](crate::Election::lead_until). The work learns of the stop by
+    /// [`Leadership::stop_requested`].
+    ///
+    /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
+    /// `tokio::sync::oneshot` channel.
+    pub fn lead_until<T>(
+        &self,
+        stop: impl Future + Send + 'static,
+        mut work: impl FnMut(&Leadership, &LostSignal) -> T,
+    ) -> Result<Option<T>, Error> {
+        let (stop, _relay) = self.thread.stop_after(stop);
+        loop {
+            let (election, stop) = (self.election.clone(), stop.clone());
+            let won = self.thread.wait_for(async move { election.campaign_unless(&stop).await })?;
+            let Some(won) = won else { return Ok(None) };
+            if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
+                return Ok(Some(output));
             }
         }
     }
@@ -88,9 +111,14 @@ impl fmt::Debug for Election {
 #[must_use = "a leadership that is dropped ends"]
 pub struct Leadership {
     guard: Guard<Fence>,
+    stop: Stop,
 }
 
 impl Leadership {
+    fn of(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
+        Self { guard: Guard::of(won.guard, thread), stop: won.stop }
+    }
+
     /// The number of this term; see [`redsync::Leadership::term`](crate::Leadership::term).
     pub const fn term(&self) -> Fence {
         self.guard.fence()
@@ -104,6 +132,21 @@ impl Leadership {
     /// Runs `work` on this thread; see [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard.run(work)
+    }
+
+    /// Waits up to `within` for the `stop` of [`Election::lead_until`], and returns true if it has come. The
+    /// work should then finish and return.
+    pub fn stop_requested(&self, within: Duration) -> bool {
+        let stop = self.stop.clone();
+        !matches!(self.guard.wait_up_to(within, async move { stop.requested().await }), Ok(None))
+    }
+
+    /// Does `work` for this term, and then resigns.
+    fn serve<T>(self, work: impl FnOnce(&Self, &LostSignal) -> T) -> Result<T, Lost> {
+        let output = self.run(|lost| work(&self, lost))?;
+        // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+        let _ = self.resign();
+        Ok(output)
     }
 
     /// Ends the leadership; see [`redsync::Leadership::resign`](crate::Leadership::resign).
@@ -121,7 +164,7 @@ pub struct Observer {
 
 impl Observer {
     /// Polls the nodes at this interval: 10 ms or more. Default: 1 s.
-    pub fn every(self, interval: std::time::Duration) -> Self {
+    pub fn every(self, interval: Duration) -> Self {
         Self { observer: self.observer.every(interval), ..self }
     }
 

@@ -21,6 +21,7 @@ mod once;
 mod rw_mutex;
 mod semaphore;
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, mpsc};
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 pub use self::election::{Election, Leadership, Observer};
 pub use self::lock_all::{Guards, LockAll};
@@ -46,8 +48,9 @@ use crate::lock::lease::Lease;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex as AsyncMutex;
 use crate::lock::release_request::{ReleaseRequest, release_requested};
-use crate::node::{Holder, IntoNodes, Search};
+use crate::node::{Holder, IntoNodes, IntoUrls, Search};
 use crate::options::{LockOptions, option_methods};
+use crate::primitives::stop::Stop;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 use crate::redsync::{Builder, Redsync as AsyncRedsync};
 
@@ -67,7 +70,7 @@ impl Redsync {
     /// # Errors
     ///
     /// As there, and [`Error::Runtime`] if the thread does not start.
-    pub fn connect<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Self, Error> {
+    pub fn connect<U>(urls: impl IntoUrls<U>) -> Result<Self, Error> {
         let redsync = Self::build(AsyncRedsync::builder().urls(urls))?;
         redsync.check_nodes()?;
         Ok(redsync)
@@ -373,11 +376,11 @@ impl<F> Guard<F> {
         self.wait_up_to(within, release_requested(self.guard.state()))
     }
 
-    fn wait_up_to(
+    fn wait_up_to<T: Send + 'static>(
         &self,
         within: Duration,
-        request: impl Future<Output = ReleaseRequest> + Send + 'static,
-    ) -> Result<Option<ReleaseRequest>, Error> {
+        request: impl Future<Output = T> + Send + 'static,
+    ) -> Result<Option<T>, Error> {
         let clock = Arc::clone(&self.guard.state.engine.clock);
         self.thread.wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
     }
@@ -492,6 +495,13 @@ impl RuntimeThread {
         });
         let thread = thread.map_err(|error| Error::Runtime { reason: error.to_string() })?;
         Ok(Self { handle, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Returns a flag that the thread sets when `signal` completes, and the task that does so.
+    fn stop_after(&self, signal: impl Future + Send + 'static) -> (Stop, JoinSet<Infallible>) {
+        let ((stop, relay), mut task) = (Stop::after(signal), JoinSet::new());
+        task.spawn_on(relay, &self.handle);
+        (stop, task)
     }
 
     /// Runs `future` on the thread, and waits for its output.

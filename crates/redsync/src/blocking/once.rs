@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
 use crate::lock::lost::LostSignal;
-use crate::options::LockOptions;
+use crate::options::{LockOptions, option_methods};
 use crate::primitives::once::{
     Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, PendingRecord, Turn as AsyncTurn,
 };
@@ -31,6 +31,8 @@ pub struct Once {
     once: AsyncOnce,
     thread: Arc<RuntimeThread>,
 }
+
+option_methods!([] Once, once.mutex.options);
 
 impl Redsync {
     /// The job called `name`, which runs once in each `period`; see [`redsync::Redsync::once`](crate::Redsync::once).

@@ -21,33 +21,6 @@ use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 pub(crate) type Returned<T> = Result<T, NodeError>;
 
 impl Engine {
-    /// True if a majority of the nodes has a connection for requests about the lock `name`.
-    pub(crate) fn is_connected(&self, name: Option<&LockName>) -> bool {
-        self.nodes.iter().filter(|node| node.connecting(name).is_some()).count() <= self.quorum.tolerated()
-    }
-
-    /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting in the background.
-    ///
-    /// Call this before a request, so that connecting counts neither against its deadline nor against the validity. Cancel safe.
-    pub(crate) async fn connect(&self, name: Option<&LockName>) {
-        if self.is_connected(name) {
-            return;
-        }
-        let mut connecting: Vec<_> = self.nodes.iter().filter_map(|node| node.connecting(name)).collect();
-        let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
-        poll_fn(|context| {
-            connecting.retain_mut(|node| match node.as_mut().poll(context) {
-                Poll::Ready(connected) => {
-                    missing = missing.saturating_sub(connected.is_ok().into());
-                    false
-                }
-                Poll::Pending => true,
-            });
-            if missing == 0 || connecting.len() < missing { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-    }
-
     /// Prepares a request to the nodes with the indexes `voters`. The `timeout` runs from now, but nothing is
     /// sent until the first reply is awaited.
     pub(crate) fn broadcast<T, F: Future<Output = Result<T, NodeFault>> + Send + 'static>(

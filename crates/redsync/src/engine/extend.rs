@@ -70,7 +70,8 @@ impl TokenState {
     /// SAFETY RULE (protocol §10): the client does not know whether the lock was held all the time. So
     /// adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
-        let Some(quarantine) = self.config.settings.quarantine else { return Ok(()) };
+        let settings = &self.config.settings;
+        let Some(quarantine) = settings.quarantine.filter(|_| settings.restart_guard) else { return Ok(()) };
         let (mut votes, mut withheld) = (0, Vec::new());
         let voters = self.engine.everyone().filter(|index| self.is_granted_on(*index));
         let mut uptimes =

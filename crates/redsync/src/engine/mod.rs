@@ -40,6 +40,7 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod caller;
+pub(crate) mod connect;
 pub(crate) mod ending;
 pub(crate) mod extend;
 pub(crate) mod fence;
@@ -67,6 +68,7 @@ use crate::engine::rescue::Rescues;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::identities::Identities;
+use crate::node::pace::Pace;
 use crate::node::{ClientId, Node};
 use crate::protocol::{Instant, LockName, Quorum};
 use crate::runtime::tasks::TaskTracker;
@@ -88,6 +90,8 @@ pub(crate) struct Engine {
     /// The name of this process's channel on the nodes.
     pub(crate) client: ClientId,
     pub(crate) node_clocks: NodeClocks,
+    /// One for each node.
+    pub(crate) paces: Box<[Arc<Pace>]>,
     pub(crate) defaults: Defaults,
     /// True once the first call has described the metrics again. The program may have installed its recorder
     /// after it built the client.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::clock::Clock;
-use crate::protocol::{Instant, Quorum, RequestTimeout, Ticket};
+use crate::protocol::{Instant, Quorum, Ticket};
 use crate::sync::{Mutex, MutexGuard};
 
 /// The clock estimates of all nodes, and the last ticket that was drawn.
@@ -24,7 +24,6 @@ pub(crate) struct NodeClocks {
 struct NodeClock {
     /// The smoothed round-trip time.
     round_trip: Duration,
-    has_answered: bool,
     clock: Option<ClockSample>,
 }
 
@@ -105,7 +104,6 @@ impl NodeClocks {
     pub(crate) fn record_reply(&self, index: usize, sent: Instant, now: Instant, micros: u64) {
         let took = now.saturating_since(sent);
         let mut node = self.node(index);
-        node.has_answered = true;
         node.round_trip = match node.round_trip {
             Duration::ZERO => took,
             previous => (previous * 7 + took) / 8,
@@ -117,18 +115,6 @@ impl NodeClocks {
         {
             node.clock = Some(sample);
         }
-    }
-
-    /// Records a reply of node `index` that has no clock reading.
-    pub(crate) fn record_contact(&self, index: usize) {
-        self.node(index).has_answered = true;
-    }
-
-    /// True if node `index` has replied before, and a silence of `silent` is still normal for it: less than
-    /// three round trips or 50 ms, whichever is longer.
-    pub(crate) fn may_yet_answer(&self, index: usize, silent: Duration) -> bool {
-        let node = self.node(index);
-        node.has_answered && silent < (node.round_trip * 3).max(RequestTimeout::LEAST)
     }
 
     /// How long a waiter with a minority of the leases waits for more before it yields: three round trips of

@@ -310,6 +310,7 @@ impl Queue {
         match reply {
             Ok((entered, uptime)) => {
                 engine.node_clocks.record_reply(index, sent, now, entered.micros);
+                engine.paces[index].record_reply(now.saturating_since(sent));
                 self.handle_entered(engine, request, entered, uptime, now);
             }
             Err(error) => self.handle_failure(request, error, sent, now),
@@ -338,10 +339,13 @@ impl Queue {
         for ((entry, number), placed) in answers.clone() {
             let state = &entry.waiter.state;
             match *placed {
-                Placed::Queued(_) => state.queued(index, *number),
+                Placed::Queued(_) => state.queued(index, *number, &entered.holder, now),
                 Placed::Granted(fence) => {
                     withheld_votes.extend(
-                        state.granted(index, *number, fence, uptime).err().map(|withheld| (entry, withheld)),
+                        state
+                            .granted(index, *number, fence, uptime, now)
+                            .err()
+                            .map(|withheld| (entry, withheld)),
                     );
                 }
             }
@@ -688,16 +692,16 @@ impl TokenState {
         inner.proposed_fence = inner.proposed_fence.max(later);
     }
 
-    /// Records that node `index` queued the token in reply to request `number`.
-    pub(crate) fn queued(&self, index: usize, number: RequestNumber) {
-        let now = self.engine.clock.now();
+    /// Records that node `index` queued the token behind `holder`, in reply to request `number`.
+    fn queued(&self, index: usize, number: RequestNumber, holder: &Holder, now: Instant) {
+        self.saw(index, holder);
         self.lock().leases.queued(index, number, now);
     }
 
     /// Records that node `index`, which is up for `uptime`, pushed a grant.
     pub(crate) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.engine.clock.now();
-        let uptime = (!self.needs_confirmation(index, grant, now)).then_some(uptime);
+        let uptime = (!self.needs_confirmation(index, grant, now)).then(|| self.judged(index, uptime));
         self.lock().leases.pushed(index, grant.round.into(), grant.fence, uptime, now)
     }
 

@@ -16,7 +16,7 @@ use crate::engine::renewer::Deadline;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError};
 use crate::events;
-use crate::node::Uptime;
+use crate::node::{Holder, Uptime};
 use crate::protocol::course::{Course, Step};
 use crate::protocol::leases::{Leases, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Ticket, Verdict, Withheld};
@@ -185,8 +185,9 @@ impl TokenState {
         number: RequestNumber,
         fence: Option<Fence>,
         uptime: Uptime,
+        now: Instant,
     ) -> Result<(), NodeError> {
-        let now = self.engine.clock.now();
+        let uptime = self.judged(index, uptime);
         let granted = self.lock().leases.granted(index, number, fence, uptime, now);
         granted.map_err(|Withheld { wait }| {
             let node = &self.engine.nodes[index];
@@ -195,10 +196,25 @@ impl TokenState {
         })
     }
 
-    /// Records that node `index` refused request `number`, because another token has the lease.
-    pub(crate) fn refused(&self, index: usize, number: RequestNumber) {
-        let now = self.engine.clock.now();
+    /// The uptime that decides whether a grant of node `index` counts: `uptime` under the restart guard, and
+    /// otherwise what the call has witnessed.
+    pub(super) fn judged(&self, index: usize, uptime: Uptime) -> Uptime {
+        let witness = self.config.settings.witness.as_ref();
+        witness.map_or(uptime, |witness| witness.uptime(&*self.engine.nodes[index]))
+    }
+
+    /// Records that node `index` refused request `number`, because `holder` has the lease.
+    pub(crate) fn refused(&self, index: usize, number: RequestNumber, holder: &Holder, now: Instant) {
+        self.saw(index, holder);
         self.lock().leases.refused(index, number, now);
+    }
+
+    pub(super) fn saw(&self, index: usize, holder: &Holder) {
+        self.config
+            .settings
+            .witness
+            .iter()
+            .for_each(|witness| witness.saw(holder, &*self.engine.nodes[index]));
     }
 
     /// Records that request `number` to node `index` failed.

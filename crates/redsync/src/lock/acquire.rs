@@ -18,27 +18,28 @@ use crate::error::{Error, ErrorKind, NodeError, Operation};
 use crate::events;
 use crate::events::RequestKind;
 use crate::lock::guard::Guard;
-use crate::node::{Acquired, FaultKind, Uptime};
+use crate::node::{Acquired, Uptime};
 use crate::protocol::course::{Course, Setback, Setbacks, Step};
 use crate::protocol::leases::RequestNumber;
-use crate::protocol::{Instant, LockName, Outlook, Race, RetryDelay, Ticket, Verdict};
+use crate::protocol::{Instant, LockName, Outlook, Race, RequestTimeout, RetryDelay, Ticket, Verdict};
 use crate::settings::{AttemptConfig, Settings};
-use crate::wait::{WaitLimit, WaitMode};
+use crate::wait::{TryLimit, WaitLimit, WaitMode};
 
-/// Tries to acquire the lock without waiting for a holder, until `end`. Makes further attempts only while
+/// Tries to acquire the lock without waiting for a holder. Makes further attempts only while
 /// simultaneous callers split the votes, so that a free lock has a winner.
 ///
 /// Cancel safe, like [`attempt`].
 pub(crate) async fn try_once(
     engine: &Arc<Engine>,
     settings: &Arc<Settings>,
-    end: Option<Instant>,
+    limit: TryLimit,
 ) -> Result<Guard, Error> {
+    let end = limit.end();
     let ticket = || engine.node_clocks.draw(&engine.clock, engine.clock.now());
     let mut split_vote = SplitVote::begin(engine, settings, end);
     let mut split_error = None;
     loop {
-        let error = match attempt(engine, settings, ticket, end).await {
+        let error = match attempt(engine, settings, ticket, limit).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
@@ -50,7 +51,7 @@ pub(crate) async fn try_once(
     }
 }
 
-/// Makes one attempt, until `end`. `ticket` gives the proposed fence.
+/// Makes one attempt. `ticket` gives the proposed fence.
 ///
 /// Connects first if necessary. If the request finds its connections dead, it is repeated once with a new
 /// token. Cancel safe: a background task releases what the nodes granted.
@@ -58,19 +59,14 @@ pub(crate) async fn attempt(
     engine: &Arc<Engine>,
     settings: &Arc<Settings>,
     ticket: impl Fn() -> Ticket,
-    end: Option<Instant>,
+    limit: TryLimit,
 ) -> Result<Guard, Error> {
     engine.begin_call()?;
-    let mut may_be_stale = engine.is_connected(Some(&settings.name));
-    if !may_be_stale {
-        Box::pin(until(&*engine.clock, end, engine.connect(Some(&settings.name)))).await;
-        // `connect` may only have waited for the sentinels and kept an old connection, which can be dead.
-        may_be_stale = engine.may_fail_over() && engine.is_connected(Some(&settings.name));
-    }
+    let mut may_be_stale = engine.connect_for_try(settings, limit).await?;
     loop {
         let config = settings.config(engine.clock.wall_micros(), &ticket)?;
-        wait_for_releases(engine, settings, end).await;
-        let mut attempt = Attempt::begin(engine, config, false, end)?;
+        wait_for_releases(engine, settings, limit.end()).await;
+        let mut attempt = Attempt::begin(engine, config, false, limit)?;
         attempt.request_leases().await;
         if take(&mut may_be_stale) && attempt.has_reconnected().await {
             continue;
@@ -99,7 +95,7 @@ pub(crate) struct Attempt {
     course: Course,
     /// The result of the last request to all nodes, if there was one.
     pub(crate) result: Option<Result<(), Error>>,
-    end: Option<Instant>,
+    limit: TryLimit,
 }
 
 impl Attempt {
@@ -107,13 +103,18 @@ impl Attempt {
         engine: &Arc<Engine>,
         config: AttemptConfig,
         waits: bool,
-        end: Option<Instant>,
+        limit: TryLimit,
     ) -> Result<Self, Error> {
         if engine.renewer.is_shut_down() {
             return Err(Error::ShutDown);
         }
         let course = Course::new(engine.quorum, waits, config.claim.fence.is_some());
-        Ok(Self { guard: Guard::new(TokenState::new(Arc::clone(engine), config)), course, result: None, end })
+        Ok(Self {
+            guard: Guard::new(TokenState::new(Arc::clone(engine), config)),
+            course,
+            result: None,
+            limit,
+        })
     }
 
     /// Requests the lease from every node, and stores the result.
@@ -172,20 +173,8 @@ impl Attempt {
     /// True if the request has missed the quorum because connections were dead, and new ones are open now. The caller may then drop
     /// this attempt, and try again with a new token.
     pub(crate) async fn has_reconnected(&self) -> bool {
-        let Some(Err(Error::NoQuorum { name, nodes, .. })) = &self.result else { return false };
-        let (engine, name) = (&self.state().engine, name.as_ref());
-        let has_broken = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.kind() == FaultKind::Disconnected);
-        if engine.is_connected(name) {
-            // Another caller has reconnected already.
-            return nodes.iter().any(has_broken);
-        }
-        Box::pin(until(&*engine.clock, self.end, engine.connect(name))).await;
-        engine.is_connected(name)
-    }
-
-    /// Sets the deadline for the attempt's further requests.
-    pub(crate) const fn set_deadline(&mut self, end: Option<Instant>) {
-        self.end = end;
+        let (Some(Err(error)), state) = (&self.result, self.state()) else { return false };
+        Box::pin(state.engine.has_reconnected(&state.config.settings, self.limit, error)).await
     }
 
     pub(crate) const fn state(&self) -> &Arc<TokenState> {
@@ -193,7 +182,8 @@ impl Attempt {
     }
 
     fn time_left(&self) -> Duration {
-        self.state().engine.time_until(self.end)
+        let state = self.state();
+        state.engine.time_for(&state.config.settings, self.limit)
     }
 }
 
@@ -230,11 +220,12 @@ fn record_reply(
     returned: Returned<Vote>,
 ) -> Result<(), NodeError> {
     let (acquired, uptime) = returned.inspect_err(|error| state.failed(index, number, error))?;
-    state.engine.node_clocks.record_contact(index);
+    let now = state.engine.clock.now();
+    state.engine.paces[index].record_reply(now.saturating_since(state.drawn));
     match acquired {
-        Acquired::Granted(fence) => state.granted(index, number, fence, uptime),
+        Acquired::Granted(fence) => state.granted(index, number, fence, uptime, now),
         Acquired::Taken(holder) => {
-            state.refused(index, number);
+            state.refused(index, number, &holder, now);
             Err(NodeError::Taken { node: state.engine.nodes[index].to_string(), holder })
         }
     }
@@ -322,7 +313,7 @@ pub(crate) async fn wait_and_lock(
     let tries = &mut acquiring.tries;
     let locked = match &settings.wait_mode {
         WaitMode::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
-        WaitMode::Polling(delay) => Box::pin(poll(engine, settings, delay, end, tries)).await,
+        WaitMode::Polling(delay) => Box::pin(poll(engine, settings, delay, acquiring.began, tries)).await,
     };
     let locked = locked.map(|mut guard| {
         guard.requested_at = acquiring.began;
@@ -349,13 +340,12 @@ pub(crate) async fn wait_in_queue(
     tries: &mut u32,
 ) -> Result<Guard, Error> {
     let (engine, has_tried) = (&waiters.engine, ticket.is_some());
-    // The limit does not cut the first request short, so a short wait is never worse than a try.
     let mut is_try = !has_tried;
-    let mut may_be_stale = is_try && engine.is_connected(Some(&settings.name));
-    if is_try && !may_be_stale {
-        Box::pin(engine.connect(Some(&settings.name))).await;
-        // `connect` may only have waited for the sentinels and kept an old connection, which can be dead.
-        may_be_stale = engine.may_fail_over() && engine.is_connected(Some(&settings.name));
+    let first_try = settings.options.wait.first_try(began);
+    let mut may_be_stale = is_try && engine.connect_for_try(settings, first_try).await?;
+    if is_try && engine.time_until(end) < settings.timeout() {
+        // The wait may end before a release of this client could hand the lock over.
+        Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
     }
     let ticket = ticket.unwrap_or_else(|| engine.node_clocks.draw(&engine.clock, began));
     let mut wait = QueueWait {
@@ -381,7 +371,7 @@ pub(crate) async fn wait_in_queue(
             engine,
             settings.config(engine.clock.wall_micros(), || proposed)?,
             true,
-            end.filter(|_| !is_try),
+            if is_try { first_try } else { TryLimit::later(end) },
         )?;
         if proposed != wait.ticket {
             attempt.state().propose(proposed);
@@ -393,7 +383,7 @@ pub(crate) async fn wait_in_queue(
             attempt.request_leases().await;
             if std::mem::take(&mut may_be_stale) && attempt.has_reconnected().await {
                 drop(attempt);
-                Box::pin(wait_for_releases(engine, settings, None)).await;
+                Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
                 continue;
             }
         }
@@ -432,7 +422,7 @@ struct QueueWait<'a> {
 
 impl QueueWait<'_> {
     async fn run(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
-        attempt.set_deadline(self.end);
+        attempt.limit = TryLimit::later(self.end);
         let step = match self.wait_for_step(&mut attempt).await {
             Ok(step) => step,
             // Dropping the attempt releases it in the background, if that is still possible.
@@ -511,7 +501,7 @@ impl QueueWait<'_> {
     }
 }
 
-/// Polls for the lock, as Go's redsync does: until a try succeeds, until `end`, or until the tries that
+/// Polls for the lock, as Go's redsync does: until a try succeeds, or until the time or the tries that
 /// `settings` allow are used up. Sleeps for `delay` between two tries, and counts each in `tries`.
 ///
 /// Cancel safe: if the caller drops this future, a background task releases what the nodes granted.
@@ -519,9 +509,10 @@ pub(crate) async fn poll(
     engine: &Arc<Engine>,
     settings: &Arc<Settings>,
     delay: &RetryDelay,
-    end: Option<Instant>,
+    began: Instant,
     tries: &mut u32,
 ) -> Result<Guard, Error> {
+    let end = settings.options.wait.end(began);
     // When the current series of tries without a quorum began.
     let mut unreachable_since: Option<Instant> = None;
     let mut last_error: Option<Error> = None;
@@ -531,8 +522,8 @@ pub(crate) async fn poll(
         counted_tries = counted_tries.saturating_add(1);
         *tries = tries.saturating_add(1);
         let begun = engine.clock.now();
-        // The limit does not cut the first try short.
-        let error = match try_once(engine, settings, end.filter(|_| *tries > 1)).await {
+        let limit = if *tries == 1 { settings.options.wait.first_try(began) } else { TryLimit::later(end) };
+        let error = match try_once(engine, settings, limit).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
@@ -595,14 +586,16 @@ pub(crate) async fn poll(
 /// Corrects the error of a wait that ended at its limit.
 ///
 /// The limit may have cut the last request's time-out below a node's usual round trip. Such a node does not
-/// count as failed if it has replied before. Without these time-outs, "no quorum" may turn into "taken".
+/// count as failed if it is connected and has replied before. Without these time-outs, "no quorum" may turn into "taken".
 pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
     let Error::NoQuorum { name: Some(name), operation, total, nodes } = error else { return error };
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
-        NodeError::Timeout { after, .. } if *after < timeout => {
-            engine.index_of(error).is_some_and(|index| engine.node_clocks.may_yet_answer(index, *after))
-        }
+        NodeError::Timeout { after, .. } if *after < timeout => engine.index_of(error).is_some_and(|index| {
+            let (pace, is_connected) =
+                (&engine.paces[index], engine.nodes[index].connecting(Some(&name)).is_none());
+            is_connected && pace.has_replied() && *after < pace.patience().max(RequestTimeout::LEAST)
+        }),
         _ => false,
     };
     let nodes: Vec<NodeError> = nodes.into_iter().filter(|error| !is_cut_short(error)).collect();

@@ -36,8 +36,9 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped guard releases in the
 /// background, without blocking. [`into_lease`](Guard::into_lease) hands the lock to another process instead.
 ///
-/// **Runtime.** Renewal needs a tokio runtime that runs. A current-thread runtime that only runs inside short `block_on`
-/// calls renews nothing in between. Use a multi-thread runtime there, or `redsync::blocking`.
+/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A current-thread runtime
+/// that only runs inside short `block_on` calls renews nothing in between. Use a multi-thread runtime there, or
+/// `redsync::blocking`.
 ///
 /// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`. [`run`](Guard::run) the work under
 /// the guard, or check [`is_valid`](Guard::is_valid) before each critical step. For certainty, let the resource compare

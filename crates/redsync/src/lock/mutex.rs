@@ -17,10 +17,10 @@ use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
 use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
-use crate::protocol::{Fence, InvalidOption, LockName};
+use crate::protocol::{Fence, Instant, InvalidOption, LockName};
 use crate::redsync::Redsync;
 use crate::settings::Settings;
-use crate::wait::Wait;
+use crate::wait::{TryLimit, Wait};
 
 /// A lock by name, with its options: what [`Redsync::mutex`] returns.
 ///
@@ -56,13 +56,13 @@ impl Redsync {
         Mutex {
             redsync: self.clone(),
             name,
-            options: LockOptions::new(),
+            options: self.engine.defaults.options.clone(),
             is_shared: false,
             fence: PhantomData,
         }
     }
 
-    /// Takes over a held lock by its [`Lease`], with the lease's expiry and default options; see [`Mutex::adopt`].
+    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default options; see [`Mutex::adopt`].
     ///
     /// # Errors
     ///
@@ -88,7 +88,7 @@ impl Mutex {
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then expires, and the event
     /// `work is done, but its release failed` has the error. That includes a release that finds the lease gone, because a node lost
-    /// it or an operator forced it. Another client may then have worked at the same time. To act on that, use [`lock`](Mutex::lock) and
+    /// it or an operator forced it. Another client may then have worked at the same time, so the event `lock lost` reports it too. To act on that, use [`lock`](Mutex::lock) and
     /// [`Guard::unlock`].
     ///
     /// ```
@@ -108,7 +108,9 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`. The background releases the lock.
+    /// Dropping the future drops `work`, but not its threads or the requests that it has sent. So the lock is
+    /// released after 20 ms, or after its [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the lock
+    /// stays until the process exits or the lock expires. `docs/in-a-service.md` in the repository has all cases.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
     }
@@ -317,8 +319,13 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
+        self.lock_since(None).await
+    }
+
+    /// As [`lock`](Self::lock). The limit of the wait counts from `began`, if the caller has waited before.
+    pub(crate) async fn lock_since(&self, began: Option<Instant>) -> Result<Guard<F>, Error> {
         let settings = self.settings()?;
-        let began = self.redsync.engine.begin_call()?;
+        let began = began.unwrap_or(self.redsync.engine.begin_call()?);
         let mut acquiring = Acquiring::begin(&self.redsync.engine, &settings.name, began);
         let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
         let locked =
@@ -389,7 +396,7 @@ impl<F: MaybeFence> Mutex<F> {
             Acquiring::begin(&self.redsync.engine, &settings.name, self.redsync.engine.clock.now());
         acquiring.tries = 1;
         let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
-        let tried = try_once(&self.redsync.engine, &settings, None).instrument(span).await;
+        let tried = try_once(&self.redsync.engine, &settings, TryLimit::None).instrument(span).await;
         match acquiring.end(tried) {
             Ok(guard) => guard.fenced().map(Some),
             Err(Error::Taken { .. }) => Ok(None),

@@ -58,6 +58,40 @@ impl<T: IntoNodes, const N: usize> IntoNodes for [T; N] {
     }
 }
 
+/// One URL as `&str`, `String` or `&String`, or any array, `Vec` or iterator of URLs: what
+/// [`Redsync::connect`](crate::Redsync::connect) takes. The compiler infers `U`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is neither a URL as text nor a list of them",
+    label = "pass one URL, as in \"redis://127.0.0.1\" or `url.as_str()`, or several in an array"
+)]
+pub trait IntoUrls<U> {
+    /// The URLs, in the order of the nodes.
+    fn into_urls(self) -> Vec<String>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<U: AsRef<str>, I: IntoIterator<Item = U>> IntoUrls<U> for I {
+    fn into_urls(self) -> Vec<String> {
+        self.into_iter().map(|url| url.as_ref().to_owned()).collect()
+    }
+}
+
+/// Keeps the implementations for one URL apart from that for iterators.
+#[derive(Debug)]
+pub enum OneUrl {}
+
+macro_rules! one_url {
+    ($($text:ty),*) => {$(
+        impl IntoUrls<OneUrl> for $text {
+            fn into_urls(self) -> Vec<String> {
+                vec![self.into()]
+            }
+        }
+    )*};
+}
+
+one_url!(&str, &String, String);
+
 #[cfg(test)]
 mod tests {
     use super::*;

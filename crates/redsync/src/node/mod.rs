@@ -19,6 +19,7 @@ mod into;
 pub(crate) mod list;
 mod memory;
 mod open;
+pub(crate) mod pace;
 mod parameters;
 pub(crate) mod place;
 pub(crate) mod prefixed;
@@ -38,7 +39,7 @@ use std::pin::Pin;
 use std::sync::Weak;
 
 pub use self::fault::{Applied, FaultKind, NodeFault};
-pub use self::into::IntoNodes;
+pub use self::into::{IntoNodes, IntoUrls};
 pub use self::list::{Listed, Page};
 pub use self::memory::MemoryNode;
 pub use self::place::{Claim, ClientId, Entered, Grant, Listener, Look, Place, Placed, Succession};
@@ -58,7 +59,7 @@ pub(crate) use self::place::QueueEntry;
 pub(crate) use self::url::InvalidUrl;
 pub(crate) use crate::protocol::{Holder, TimeLeft, show_owner};
 
-use crate::protocol::{LockName, Token};
+use crate::protocol::{LockName, ServerRun, Token};
 
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
@@ -198,6 +199,13 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     ///
     /// If the node notices that a listener is gone, its waiters count as dead. A server notices this when the connection closes.
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
+
+    /// The run of the server that the node connected to last, without a request. `None` if the node cannot tell.
+    /// Only a `RedisNode` with a connection of its own can.
+    #[doc(hidden)]
+    fn server_run(&self) -> Option<ServerRun> {
+        None
+    }
 
     /// The cell in which this node's first client records whether both follow tokio's paused time. Only a [`MemoryNode`] has one.
     #[doc(hidden)]

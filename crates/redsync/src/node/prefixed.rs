@@ -10,7 +10,7 @@ use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listed, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
-use crate::protocol::{InvalidOption, LockName, Pattern, Token};
+use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
 
 /// What all keys of a client begin with. It is not empty.
@@ -128,6 +128,10 @@ impl Node for Prefixed {
 
     fn may_fail_over(&self) -> bool {
         self.node.may_fail_over()
+    }
+
+    fn server_run(&self) -> Option<ServerRun> {
+        self.node.server_run()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

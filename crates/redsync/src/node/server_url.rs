@@ -25,6 +25,8 @@ pub(crate) struct ServerUrl<'a> {
     pub(crate) settings: Settings,
     /// The password as written in the URL.
     pub(crate) encoded_password: Option<&'a str>,
+    /// True for `WORD@HOST`. The word counts as a password, but its author may have meant a user.
+    pub(crate) has_lone_word: bool,
     /// False if the hosts may be a part of a password, because an `@` follows them.
     is_safe_to_show: bool,
 }
@@ -46,8 +48,15 @@ impl<'a> ServerUrl<'a> {
         }
         let is_safe_to_show = !(login.contains(':') && query.contains('@'));
         let settings = Settings::default();
-        let mut url =
-            Self { scheme, hosts: Vec::new(), path, settings, encoded_password: None, is_safe_to_show };
+        let mut url = Self {
+            scheme,
+            hosts: Vec::new(),
+            path,
+            settings,
+            encoded_password: None,
+            has_lone_word: false,
+            is_safe_to_show,
+        };
         url.read_hosts(hosts, rest[authority.len()..].contains('@'))?;
         if scheme.has_tls {
             url.settings.set(Setting::Tls, "its scheme", "true")?;
@@ -234,13 +243,17 @@ impl<'a> ServerUrl<'a> {
             || ["", "default"].contains(&user.as_str())
             || self.settings.source(&[Setting::Password, Setting::PasswordFile]).is_some()
             || self.settings.value(Setting::User) == Some(&user);
+        if !is_user && self.settings.value(Setting::User).is_some() {
+            return Err(
+                "the word before its @ may be a password or a user; write USER:PASSWORD@, without user="
+                    .to_owned(),
+            );
+        }
         if !is_user {
-            let (scheme, address) =
-                (self.scheme, if self.scheme.kind == Kind::Socket { "/PATH" } else { "HOST" });
-            return Err(format!(
-                "the word before its @ may be a password or a user; write {scheme}://:PASSWORD@{address}, or \
-                 {scheme}://USER:@{address} for a user without a password"
-            ));
+            // As a user, a password would reach the server's `ACL LOG`.
+            self.settings.set(Setting::Password, "the word before its @", &user)?;
+            (self.encoded_password, self.has_lone_word) = (Some(login), true);
+            return Ok(());
         }
         self.settings.set(Setting::User, "the user before its @", &user)?;
         if let Some(password) = password.filter(|password| !password.is_empty()) {

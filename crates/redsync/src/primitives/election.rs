@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind, Lost};
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
 use crate::options::{LockOptions, option_methods};
+use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
@@ -81,7 +82,7 @@ impl Election {
     ///
     /// May be dropped at any point. The candidate then leaves the queue.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
-        Ok(Leadership { guard: self.mutex.lock().await? })
+        Ok(Leadership { guard: self.mutex.lock().await?, stop: Stop::default() })
     }
 
     /// Does `work` while this candidate leads, and returns its result.
@@ -91,12 +92,15 @@ impl Election {
     /// returns, the next candidate leads.
     ///
     /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has returned or was dropped. If
-    /// the lock is lost, the nodes keep the lease a little longer than the leader trusts it. This has two limits:
+    /// the lock is lost, the nodes keep the lease a little longer than the leader trusts it. This has three limits:
     ///
     /// * `work` cannot be interrupted between two of its own await points. Blocking code goes on after the term. Check
     ///   [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
     /// * Tasks that `work` has spawned do not end with it. Own them in a [`JoinSet`](tokio::task::JoinSet), which ends them when it is
     ///   dropped. A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or the lock is lost.
+    /// * A single server that restarts without its data forgets the leader, who learns that at its next renewal. Candidates that
+    ///   were waiting hold back for one expiry. One that arrives first after the restart does not, unless the
+    ///   [`restart_guard`](Election::restart_guard) is on.
     ///
     /// An outage of the nodes does not end the call: the candidate tries again until a majority answers.
     ///
@@ -107,21 +111,69 @@ impl Election {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, and then releases the lock.
+    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run#cancel-safety) does.
     pub async fn lead<W: Future>(
         &self,
         mut work: impl FnMut(Arc<Leadership>) -> W,
     ) -> Result<W::Output, Error> {
         loop {
-            let leadership = Arc::new(self.campaign_through_outages().await?);
-            // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
-            if let Ok(output) = leadership.run(work(Arc::clone(&leadership))).await {
-                if let Some(leadership) = Arc::into_inner(leadership) {
-                    // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
-                    let _ = leadership.resign().await;
-                }
+            if let Ok(output) = self.campaign_through_outages().await?.serve(&mut work).await {
                 return Ok(output);
             }
+        }
+    }
+
+    /// As [`lead`](Election::lead), until `stop` completes. A campaign then ends at once. A leader keeps its
+    /// lock until `work` returns, and [`Leadership::stop_requested`] tells the work to finish.
+    ///
+    /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its work was done.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # use std::time::Duration;
+    /// # let sigterm = tokio::time::sleep(Duration::from_millis(20));
+    /// # let plan = || async {};
+    /// let redsync = redsync::Redsync::connect("memory:").await?;
+    /// let election = redsync.election("lock:scheduler");
+    /// election.lead_until(sigterm, |leadership| async move {
+    ///     loop {
+    ///         plan().await; // a stop does not interrupt this step
+    ///         tokio::select! {
+    ///             () = leadership.stop_requested() => break,
+    ///             () = tokio::time::sleep(Duration::from_secs(60)) => {}
+    ///         }
+    ///     }
+    /// }).await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`lead`](Election::lead).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`lead`](Election::lead).
+    pub async fn lead_until<W: Future>(
+        &self,
+        stop: impl Future,
+        mut work: impl FnMut(Arc<Leadership>) -> W,
+    ) -> Result<Option<W::Output>, Error> {
+        let (stop, relay) = Stop::after(stop);
+        let leading = async {
+            while let Some(leadership) = self.campaign_unless(&stop).await? {
+                if let Ok(output) = leadership.serve(&mut work).await {
+                    return Ok(Some(output));
+                }
+            }
+            Ok(None)
+        };
+        tokio::select! {
+            biased;
+            never = relay => match never {},
+            led = leading => led,
         }
     }
 
@@ -136,6 +188,12 @@ impl Election {
                 ended => return ended,
             }
         }
+    }
+
+    /// As [`campaign_through_outages`](Self::campaign_through_outages). `None` if `stop` comes first.
+    pub(crate) async fn campaign_unless(&self, stop: &Stop) -> Result<Option<Leadership>, Error> {
+        let won = stop.unless_requested(self.campaign_through_outages()).await.transpose()?;
+        Ok(won.map(|won| Leadership { stop: stop.clone(), ..won }))
     }
 
     /// An [`Observer`], which reports who leads. It takes no part in the election.
@@ -155,6 +213,7 @@ fn is_outage(error: &Error) -> bool {
 #[must_use = "a leadership that is dropped ends"]
 pub struct Leadership {
     pub(crate) guard: Guard<Fence>,
+    pub(crate) stop: Stop,
 }
 
 impl Leadership {
@@ -182,6 +241,28 @@ impl Leadership {
     /// Dropping the future drops `work`. The leadership goes on.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         self.guard.run(work).await
+    }
+
+    /// Completes when the `stop` of [`Election::lead_until`] has completed. The work should then finish and
+    /// return; the leadership lasts until it has. Without `lead_until`, it never completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn stop_requested(&self) {
+        self.stop.requested().await;
+    }
+
+    /// Does `work` for this term, and then resigns.
+    async fn serve<W: Future>(self, work: impl FnOnce(Arc<Self>) -> W) -> Result<W::Output, Lost> {
+        let leadership = Arc::new(self);
+        // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
+        let output = leadership.run(work(Arc::clone(&leadership))).await?;
+        if let Some(leadership) = Arc::into_inner(leadership) {
+            // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+            let _ = leadership.resign().await;
+        }
+        Ok(output)
     }
 
     /// Ends the leadership. The next candidate leads after one round trip.

@@ -22,7 +22,7 @@ use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::{Fence, InvalidOption, Outlook};
 use crate::redsync::Redsync;
 use crate::settings::Settings;
-use crate::wait::WaitLimit;
+use crate::wait::{TryLimit, WaitLimit};
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
 ///
@@ -61,7 +61,7 @@ impl Redsync {
         let mut mutexes: Vec<Mutex> = names.into_iter().map(|name| self.mutex(name)).collect();
         mutexes.sort_by(|a, b| a.name().cmp(b.name()));
         mutexes.dedup_by(|a, b| a.name() == b.name());
-        LockAll { mutexes, options: LockOptions::new(), caller: None, fence: PhantomData }
+        LockAll { mutexes, options: self.engine.defaults.options.clone(), caller: None, fence: PhantomData }
     }
 }
 
@@ -134,6 +134,7 @@ impl<F: MaybeFence> LockAll<F> {
     /// May be dropped at any point. The background releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guards<F>>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
+        call.call.limit = TryLimit::None;
         let tried = call.try_once().await;
         match call.end(tried) {
             Ok(guards) => guards.fenced().map(Some),
@@ -271,7 +272,7 @@ impl OrderedAcquisition {
             };
             held.push(locked);
         }
-        held.top_up().await;
+        self.call.top_up(held).await;
         Ok(())
     }
 
@@ -285,7 +286,7 @@ impl OrderedAcquisition {
             }
         }
         match refused {
-            Some(error) if error.remedy().is_some() => Err(error),
+            Some(error) if error.remedy().is_some() || self.call.time_left().is_zero() => Err(error),
             _ => self.check_deadlock(held),
         }
     }

@@ -8,3 +8,4 @@ pub(crate) mod once;
 pub(crate) mod record_lease;
 mod run;
 pub(crate) mod semaphore;
+pub(crate) mod stop;

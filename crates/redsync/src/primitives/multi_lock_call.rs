@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::clock::until;
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
 use crate::engine::waiters::Waiters;
@@ -17,6 +18,7 @@ use crate::options::LockOptions;
 use crate::primitives::guards::Guards;
 use crate::protocol::{Instant, Ticket};
 use crate::settings::Settings;
+use crate::wait::TryLimit;
 
 pub(crate) struct MultiLockCall {
     pub(crate) engine: Arc<Engine>,
@@ -24,6 +26,8 @@ pub(crate) struct MultiLockCall {
     pub(crate) caller: Caller,
     pub(crate) began: Instant,
     pub(crate) end: Option<Instant>,
+    /// The limit for attempts, which do not queue.
+    pub(crate) limit: TryLimit,
     /// Orders this call in the queues of all its locks.
     pub(crate) ticket: Ticket,
     /// True once the caller has all locks.
@@ -42,18 +46,24 @@ impl MultiLockCall {
         let began = engine.begin_call()?;
         let (end, ticket) = (options.wait.end(began), engine.node_clocks.draw(&engine.clock, began));
         let caller = caller.unwrap_or_else(Caller::current);
-        Ok(Self { engine, waiters: Arc::clone(waiters), caller, began, end, ticket, is_complete })
+        let limit = options.wait.first_try(began);
+        Ok(Self { engine, waiters: Arc::clone(waiters), caller, began, end, limit, ticket, is_complete })
     }
 
-    /// Makes one attempt at one lock, without queueing. The call's deadline does not interrupt it.
+    /// Makes one attempt at one lock, without queueing.
     pub(crate) async fn attempt(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
-        attempt(&self.engine, settings, || self.ticket, None).await
+        attempt(&self.engine, settings, || self.ticket, self.limit).await
     }
 
     /// True if the call should queue without an attempt first, because other callers in this process already wait for the lock.
     /// False if the deadline is too near for queueing.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
         self.waiters.is_contended(&settings.name, || self.began) && self.time_left() > settings.timeout()
+    }
+
+    /// Extends the leases that need it after a wait in the queue, as far as the deadline allows.
+    pub(crate) async fn top_up(&self, held: &Guards) {
+        until(&*self.engine.clock, self.end, held.top_up()).await;
     }
 
     /// Enables `on_lost`, and starts renewing the locks together on behalf of the caller.

@@ -15,9 +15,10 @@ use crate::inspect::LockState;
 use crate::lock::guard::Guard;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex;
-use crate::options::LockOptions;
+use crate::options::{LockOptions, option_methods};
 use crate::protocol::{Instant, InvalidOption};
 use crate::redsync::Redsync;
+use crate::wait::TryLimit;
 
 /// A job that runs once in each period, over all machines: what [`Redsync::once`](crate::Redsync::once) returns.
 ///
@@ -54,11 +55,13 @@ use crate::redsync::Redsync;
 #[derive(Clone, Debug)]
 #[must_use = "a job does nothing until it begins"]
 pub struct Once {
-    mutex: Mutex,
+    pub(crate) mutex: Mutex,
     period: Duration,
     at_most_once: bool,
     runs_if_unknown: Option<bool>,
 }
+
+option_methods!([] Once, mutex.options);
 
 impl Redsync {
     /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000 days.
@@ -70,11 +73,11 @@ impl Redsync {
 }
 
 impl Once {
-    /// The same job with `options` for its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
+    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
     /// If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
     /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
-        self.mutex = self.mutex.with(LockOptions { hold_at_least: None, ..options });
+        self.mutex = self.mutex.with(options);
         self
     }
 
@@ -166,15 +169,20 @@ impl Once {
     ///
     /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
-        let Some(call) = self.call().await? else { return Ok(None) };
-        call.begin_under(self.mutex.lock().await?).await
+        let began = self.mutex.redsync.engine.clock.now();
+        let Some(JobCall { arrival, came_in, .. }) = self.call().await? else { return Ok(None) };
+        let guard = self.lock().lock_since(Some(began)).await?;
+        // A caller that waits out the nodes' doubt may end a second after its limit.
+        let limit = Some(self.mutex.options.wait.first_try(began)).filter(|_| !arrival.has_waited_out_doubt);
+        self.turn(guard, came_in, arrival, limit.unwrap_or(TryLimit::None)).await
     }
 
     /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns `None` if the job has run.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the lock cannot help.
+    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the lock cannot help, or if they
+    /// have not answered at the limit of the wait.
     ///
     /// # Cancel safety
     ///
@@ -188,7 +196,7 @@ impl Once {
             if let Some(end) = records.end_of_doubt(wait) {
                 // Treats the caller as arriving at the moment when the nodes can decide.
                 (arrival.at, arrival.has_waited_out_doubt) = (end, true);
-            } else if self.is_idle(&records).await {
+            } else if records.in_time(self.is_idle(&records)).await == Some(true) {
                 // A holder may have recorded a run and released the lock since the first query.
                 queried = match records.query_once(None).await {
                     Err(Undecided { error, wait: Some(_) }) => return Err(error),
@@ -198,11 +206,17 @@ impl Once {
         }
         let mut came_in = None;
         // If the nodes cannot decide yet, the caller queries them again under the lock.
-        if let Ok(status) = queried {
-            // If this fails, the job may be due early.
-            let _ = records.record_call(&status).await;
-            let JobStatus::Due(due) = status else { return Ok(None) };
-            (came_in, arrival.is_called) = (Some(due.time), Some(due.is_called));
+        match queried {
+            Ok(status) => {
+                // If this fails, the job may be due early.
+                records.in_time(records.record_call(&status)).await;
+                let JobStatus::Due(due) = status else { return Ok(None) };
+                (came_in, arrival.is_called) = (Some(due.time), Some(due.is_called));
+            }
+            Err(Undecided { error, .. }) if records.engine.time_until(records.limit.end()).is_zero() => {
+                return Err(error);
+            }
+            Err(_) => {}
         }
         Ok(Some(JobCall { job: self.clone(), arrival, came_in }))
     }
@@ -228,7 +242,7 @@ impl Once {
     /// As [`begin`](Once::begin).
     pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
         let arrival = Arrival { at: guard.requested_at, is_called: None, has_waited_out_doubt: false };
-        self.turn(guard, came_in, arrival).await
+        self.turn(guard, came_in, arrival, TryLimit::None).await
     }
 
     async fn turn(
@@ -236,8 +250,10 @@ impl Once {
         guard: Guard,
         came_in: Option<Duration>,
         arrival: Arrival,
+        limit: TryLimit,
     ) -> Result<Option<Turn>, Error> {
-        let records = self.records()?;
+        let mut records = self.records()?;
+        records.limit = limit;
         if *guard.name() != records.job {
             let reason = format!("it is of lock {:?}, not {:?}", guard.name(), records.job);
             return Err(InvalidOption::new("guard", reason).into());
@@ -275,7 +291,7 @@ impl Once {
         let records = self.records()?;
         let status = records.query(None).await?;
         // If this fails, the job may be due early.
-        let _ = records.record_call(&status).await;
+        records.in_time(records.record_call(&status)).await;
         Ok(if let JobStatus::Due(due) = status { Some(due.time) } else { None })
     }
 
@@ -308,8 +324,15 @@ impl Once {
         }
     }
 
+    /// The job's lock.
+    fn lock(&self) -> Mutex {
+        let mut mutex = self.mutex.clone();
+        mutex.options.hold_at_least = None;
+        mutex
+    }
+
     fn records(&self) -> Result<RunRecords, Error> {
-        RunRecords::of(&self.mutex, self.period, self.at_most_once, self.runs_if_unknown)
+        RunRecords::of(&self.lock(), self.period, self.at_most_once, self.runs_if_unknown)
     }
 }
 
@@ -333,7 +356,7 @@ impl JobCall {
     ///
     /// As [`Once::begin`].
     pub async fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
-        self.job.turn(guard, self.came_in, self.arrival).await
+        self.job.turn(guard, self.came_in, self.arrival, TryLimit::None).await
     }
 
     /// True if a run is recorded that makes this call needless. It takes no lock, and changes nothing.

@@ -12,6 +12,8 @@ use crate::error::{Error, Operation};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Claim};
 use crate::protocol::{Instant, LockName};
+use crate::settings::Settings;
+use crate::wait::TryLimit;
 
 impl Engine {
     /// Prepares a request to all nodes to acquire or renew the lease `claim`.
@@ -35,6 +37,28 @@ impl Engine {
         let result = call.result(name);
         self.finish_in_background(false, call.finish());
         result
+    }
+
+    /// Connects and sends `request`. Repeats it at once if its connections were dead, and after a pause until
+    /// `end` if too few nodes answer.
+    pub(crate) async fn with_retries<T, R: Future<Output = Result<T, Error>>>(
+        &self,
+        settings: &Settings,
+        limit: TryLimit,
+        end: Instant,
+        request: impl Fn() -> R,
+    ) -> Result<T, Error> {
+        let mut is_first = true;
+        loop {
+            let may_be_stale = self.connect_for_try(settings, limit).await? && std::mem::take(&mut is_first);
+            let error = match request().await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            if !(may_be_stale && self.has_reconnected(settings, limit, &error).await) {
+                self.pause_before_retry(error, end).await?;
+            }
+        }
     }
 
     /// Pauses before the next try. Fails with `error` if another try cannot help, or would begin after `end`.

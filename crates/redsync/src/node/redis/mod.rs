@@ -58,7 +58,7 @@ use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
-use crate::protocol::{LockName, Token};
+use crate::protocol::{LockName, ServerRun, Token};
 use crate::sync::Mutex;
 
 /// A node on a Redis or Valkey server, version 6.0 or later.
@@ -111,8 +111,8 @@ impl RedisNode {
     ///   sentinels and servers. `USER:PASSWORD` is the login to the servers.
     ///
     /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the default database 0.
-    /// Write `:PASSWORD@` for the default user, and `USER:@` for a user without a password. A word alone before the `@` is refused,
-    /// because clients disagree on what it means.
+    /// Write `:PASSWORD@` for the default user, and `USER:@` for a user without a password. A word alone before the `@` is a
+    /// password. If the server refuses one of these last two forms and needs no login, the node goes on without one.
     ///
     /// All schemes have the same parameters:
     ///
@@ -357,6 +357,11 @@ impl Node for RedisNode {
             Server::Cluster(cluster) => cluster.may_fail_over(),
             Server::Client { .. } => false,
         }
+    }
+
+    fn server_run(&self) -> Option<ServerRun> {
+        let Server::Link(link) = &self.server else { return None };
+        link.known_info()?.run(Instant::now())
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

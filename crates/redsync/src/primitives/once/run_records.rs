@@ -3,19 +3,22 @@
 //! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls it a *mark*. Only the next run
 //! releases it. Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
+use crate::clock::until;
 use crate::engine::Engine;
 use crate::engine::broadcast::{Returned, uptime_if};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::lock::mutex::Mutex;
 use crate::node::{Claim, Holder, Node, NodeFault, Succession, TimeLeft, Uptime};
-use crate::protocol::{Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, Token};
+use crate::protocol::{
+    Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, RequestTimeout, Token,
+};
 use crate::settings::AttemptConfig;
+use crate::sync::join_all;
+use crate::wait::TryLimit;
 
 /// Access to the run records of one job.
 #[derive(Debug)]
@@ -28,6 +31,8 @@ pub(super) struct RunRecords {
     at_most_once: bool,
     /// What to do if no node can say whether the job has run. `None` for an error.
     runs_if_unknown: Option<bool>,
+    /// The limit for queries. It never cuts the write of a run short.
+    pub(super) limit: TryLimit,
 }
 
 /// Whether a job is due.
@@ -105,7 +110,8 @@ impl RunRecords {
         })?;
         // Fails if the job's name is too long to derive the names of its records.
         period.mark_of(&settings.name, u64::MAX)?;
-        Ok(Self { engine, job: settings.name.clone(), period, config, at_most_once, runs_if_unknown })
+        let (job, limit) = (settings.name.clone(), settings.options.wait.first_try(engine.clock.now()));
+        Ok(Self { engine, job, period, config, at_most_once, runs_if_unknown, limit })
     }
 
     /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and learns whether the job was due then.
@@ -117,24 +123,32 @@ impl RunRecords {
             Some(arrival) => began.max(arrival.at) + self.expiry(),
             None => self.config.options().wait.end(began).unwrap_or(began),
         };
-        loop {
-            match self.query_once(arrival).await {
-                Ok(status) => return Ok(status),
-                Err(undecided) => self.engine.pause_before_retry(undecided.error, end).await?,
-            }
-        }
+        let query = || async { self.query_connected(arrival).await.map_err(|undecided| undecided.error) };
+        let end = self.limit.end().map_or(end, |limit| limit.min(end));
+        self.engine.with_retries(&self.config.settings, self.limit, end, query).await
     }
 
     /// As [`query`](Self::query), without a retry.
     pub(super) async fn query_once(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
-        self.engine.connect(Some(&self.job)).await;
+        let connected = self.engine.connect_within(&self.config.settings, self.limit).await;
+        connected.map_err(|error| Undecided { error, wait: None })?;
+        self.query_connected(arrival).await
+    }
+
+    /// Runs `query`, unless the limit comes first.
+    pub(super) async fn in_time<T>(&self, query: impl Future<Output = T>) -> Option<T> {
+        let clock = &*self.engine.clock;
+        until(clock, self.limit.end().map(|_| clock.now() + self.query_timeout()), query).await
+    }
+
+    async fn query_connected(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
         let (mut votes, mut errors, mut due) = (Vec::new(), Vec::new(), Due::default());
         let (period, quorum, is_guarded) =
             (self.period, self.engine.quorum, self.config.settings.restart_guard);
         let waited =
             || arrival.map_or(Duration::ZERO, |arrival| self.engine.clock.now().saturating_since(arrival.at));
         let mut answers =
-            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), self.timeout(), |node| {
+            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), self.query_timeout(), |node| {
                 let (job, waited) = (self.job.clone(), waited());
                 async move {
                     let mut stored = NodeRecords::read(&*node, &job, period).await?;
@@ -267,6 +281,12 @@ impl RunRecords {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
     }
 
+    /// A query takes two round trips. It gets some time even at the limit, because the caller may have the lock.
+    fn query_timeout(&self) -> Duration {
+        let least = (self.engine.patience(&self.config.settings, self.limit) * 2).max(RequestTimeout::LEAST);
+        self.timeout().min(self.engine.time_until(self.limit.end()).max(least))
+    }
+
     fn node_name(&self, index: usize) -> String {
         self.engine.nodes[index].to_string()
     }
@@ -295,16 +315,7 @@ impl NodeRecords {
             Ok(Some((period.read_mark(number, left, micros), (name, holder))))
         };
         // Sends all requests concurrently, so that they cost one round trip.
-        let mut reads: Vec<_> =
-            period.numbers_of_marks(micros).map(|number| Box::pin(read(number))).collect();
-        let mut results = Vec::new();
-        poll_fn(|context| {
-            reads.retain_mut(|read| {
-                read.as_mut().poll(context).map(|result| results.push(result)).is_pending()
-            });
-            if reads.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        let results = join_all(period.numbers_of_marks(micros).map(read)).await;
         let mut records = results.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
         records.sort_by_key(|((ago, _), _)| *ago);
         let (ago, needs_whole_period) = records.first().map(|(read, _)| *read).unzip();

@@ -25,7 +25,7 @@ use crate::primitives::guards::{Guards, join_all};
 use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::{Holder, Instant, InvalidOption, LockName, Slots};
 use crate::settings::Settings;
-use crate::wait::{WaitLimit, WaitMode};
+use crate::wait::{TryLimit, WaitLimit, WaitMode};
 
 /// One call for permits.
 pub(super) struct PermitAcquisition {
@@ -111,7 +111,7 @@ impl PermitAcquisition {
 
     /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is free.
     pub(super) async fn try_acquire(mut self) -> Result<Guards, Error> {
-        self.is_try = true;
+        (self.is_try, self.call.limit) = (true, TryLimit::None);
         let tried = self.with_capacity_lease(self.take_free(), Some(self.call.began)).await;
         self.end(tried)
     }
@@ -126,7 +126,7 @@ impl PermitAcquisition {
         let both = async {
             tokio::select! {
                 biased;
-                both = Self::both(collecting, self.capacity.renew(&self.call.engine, until)) => both,
+                both = Self::both(collecting, self.capacity.renew(&self.call.engine, until, self.call.limit)) => both,
                 error = self.capacity.keep_alive(&self.call.engine) => Err(error),
             }
         };
@@ -185,13 +185,18 @@ impl PermitAcquisition {
         }
     }
 
+    /// True if waiting cannot help after a first attempt that has failed with `error`.
+    fn is_final(&self, error: &Error) -> bool {
+        error.remedy().is_some() || self.call.time_left().is_zero()
+    }
+
     async fn collect(&self) -> Result<Guards, Error> {
         if !self.call.is_contended(&self.door) {
             let (door, (held, failure)) =
                 tokio::join!(self.call.attempt(&self.door), self.attempt_slots(self.random_slots()));
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
-                (Err(error), _) | (_, Some(error)) if error.remedy().is_some() => return Err(error),
+                (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
                 (Ok(door), _) => {
                     if let Some(held) = self.collect_behind(door, held).await? {
                         return Ok(held);
@@ -247,7 +252,7 @@ impl PermitAcquisition {
         }
         // Leaves the other queues, so that further slots go to the next caller.
         drop(waits);
-        held.top_up().await;
+        self.call.top_up(&held).await;
         Ok(Some(held))
     }
 
@@ -330,7 +335,7 @@ impl PermitAcquisition {
         let attempt = async |slot: u32| {
             let settings = self.slot.named(self.slot.name.slot(slot)?);
             match self.is_try {
-                true => try_once(&self.call.engine, &settings, None).await,
+                true => try_once(&self.call.engine, &settings, TryLimit::None).await,
                 false => self.call.attempt(&settings).await,
             }
         };

@@ -4,23 +4,21 @@
 //! number. No caller releases it: it expires after the last permit has ended.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
 use crate::node::{Acquired, Claim, Proposal};
-use crate::protocol::{Fence, Instant, InvalidOption, LockName, Slots};
+use crate::protocol::{Fence, Instant, InvalidOption, Slots};
 use crate::settings::Settings;
+use crate::wait::TryLimit;
 
 /// The capacity lease of one semaphore.
 pub(super) struct CapacityLease {
-    semaphore: LockName,
+    /// Those of a slot, under the name of the semaphore.
+    settings: Settings,
     slots: Slots,
     /// The request for the lease. It has the same expiry as a slot's lease.
     claim: Claim,
-    timeout: Duration,
-    /// The expiry of a slot. It sets the interval of renewal, and how long `renew` retries without a deadline.
-    expiry: Duration,
 }
 
 impl CapacityLease {
@@ -30,8 +28,7 @@ impl CapacityLease {
         let mut claim = named.config_for(slots.token()?, None).claim;
         // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
-        let (timeout, expiry) = (settings.timeout(), settings.expiry());
-        Ok(Self { semaphore: settings.name.clone(), slots, claim, timeout, expiry })
+        Ok(Self { settings: settings.clone(), slots, claim })
     }
 
     pub(super) fn claim(&self) -> Claim {
@@ -39,27 +36,30 @@ impl CapacityLease {
     }
 
     /// Acquires or renews the lease on a majority of nodes. While too few answer, retries until `end`, or else for one expiry.
-    pub(super) async fn renew(&self, engine: &Arc<Engine>, end: Option<Instant>) -> Result<(), Error> {
-        let end = end.unwrap_or_else(|| engine.clock.now() + self.expiry);
-        while let Err(error) = self.renew_once(engine).await {
-            engine.pause_before_retry(error, end).await?;
-        }
-        Ok(())
+    pub(super) async fn renew(
+        &self,
+        engine: &Arc<Engine>,
+        end: Option<Instant>,
+        limit: TryLimit,
+    ) -> Result<(), Error> {
+        let end = end.unwrap_or_else(|| engine.clock.now() + self.settings.expiry());
+        engine.with_retries(&self.settings, limit, end, || self.renew_once(engine, limit)).await
     }
 
     /// Renews the lease three times in each expiry while a caller waits. Completes only if the nodes have another number of slots.
     pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
         loop {
-            engine.clock.sleep_until(engine.clock.now() + self.expiry / 3).await;
+            engine.clock.sleep_until(engine.clock.now() + self.settings.expiry() / 3).await;
             // If too few nodes answer, the wait itself reports that.
-            if let Err(error @ Error::InvalidOption(_)) = self.renew_once(engine).await {
+            engine.connect(Some(&self.settings.name)).await;
+            if let Err(error @ Error::InvalidOption(_)) = self.renew_once(engine, TryLimit::None).await {
                 return error;
             }
         }
     }
 
-    async fn renew_once(&self, engine: &Arc<Engine>) -> Result<(), Error> {
-        engine.connect(Some(&self.semaphore)).await;
+    async fn renew_once(&self, engine: &Arc<Engine>, limit: TryLimit) -> Result<(), Error> {
+        let timeout = self.settings.timeout().min(engine.time_for(&self.settings, limit));
         let shared = Arc::clone(engine);
         let on_reply = move |index: usize, returned| match returned? {
             Acquired::Granted(_) => Ok(()),
@@ -68,7 +68,7 @@ impl CapacityLease {
             }
         };
         engine
-            .await_majority(&self.semaphore, engine.send_record(&self.claim, self.timeout), on_reply)
+            .await_majority(&self.settings.name, engine.send_record(&self.claim, timeout), on_reply)
             .await
             .map_err(|error| {
                 // One node with another number is enough: two callers that start together may both fail to get a majority.
@@ -81,7 +81,7 @@ impl CapacityLease {
     }
 
     fn refused(&self, present: Slots) -> InvalidOption {
-        let (name, given, present) = (&self.semaphore, self.slots.number(), present.number());
+        let (name, given, present) = (&self.settings.name, self.slots.number(), present.number());
         let reason = format!(
             "semaphore {name:?} is in use with {present}, not {given}; give all callers the same number. A new number counts {:?} \
              after the last permit has ended",

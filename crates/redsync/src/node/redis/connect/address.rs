@@ -102,6 +102,7 @@ impl Members {
     fn of(url: &ServerUrl<'_>) -> Result<Self, String> {
         let of_servers = [Setting::User, Setting::Password, Setting::PasswordFile];
         let (mut login, account) = credentials(&url.settings, of_servers, url.encoded_password);
+        login.is_optional |= url.has_lone_word;
         login.database =
             url.settings.value(Setting::Database).and_then(|number| number.parse().ok()).unwrap_or(0);
         let (failover, replicas) = failover(url)?;
@@ -135,6 +136,7 @@ fn credentials(settings: &Settings, names: [Setting; 3], encoded: Option<&str>) 
         user: user.map(str::to_owned),
         password: password.or(needs_login.then_some("")).map(str::to_owned),
         password_file: file.map(Into::into),
+        is_optional: needs_login && password.is_none(),
         is_resp2: settings.value(Setting::Protocol) == Some("2"),
         ..Login::default()
     };

@@ -25,6 +25,8 @@ pub(crate) struct Login {
     pub(crate) password_file: Option<PathBuf>,
     /// The program's function for user and password, and the node's name for it. It overrides the three fields above.
     pub(crate) function: Option<(CredentialsFn, String)>,
+    /// True for `WORD@` and `USER:@`. If the server refuses such a login, the client tries without one.
+    pub(crate) is_optional: bool,
     pub(crate) database: u32,
     /// True if the client must not ask for RESP3.
     pub(crate) is_resp2: bool,

@@ -14,6 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::events;
 use crate::node::NodeFault;
+use crate::node::pace::Pace;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
@@ -89,7 +90,10 @@ impl Dialler {
                     // The first attempt goes on, in case the server is far away.
                     attempt.abort();
                 }
-                attempts.push_back(dialling.spawn(self.lookups.scope(Arc::clone(self).dial())));
+                // The steps of a further attempt are no progress: a frozen server accepts each connection.
+                let dial =
+                    Pace::scope(Pace::current().filter(|_| attempts.is_empty()), Arc::clone(self).dial());
+                attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
                 loop {
@@ -211,7 +215,7 @@ impl Dialler {
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
-        let send = |command: Command| wire.send(&command);
+        let send = |command: Command| Pace::step(wire.send(&command));
         let is_cluster = capabilities.is_cluster;
         let epoch = match self.address.failover {
             Failover::Never => None,

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::node::NodeFault;
+use crate::node::pace::Pace;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::credentials::Credentials;
@@ -17,7 +18,7 @@ use crate::node::redis::connect::stream::{FirstBytes, connect, speaks_tls};
 use crate::node::redis::faults::{
     connect_fault, is_closed, is_login_refused, is_transient, refused, socket_fault, speaks_tls_fault,
 };
-use crate::node::redis::wire::{Broken, Command, Driver, ErrorReply, Value, Wire};
+use crate::node::redis::wire::{Broken, Command, Driver, ErrorReply, Pending, Value, Wire};
 
 /// The parameters of a handshake. `commands` are sent right after the login.
 pub(crate) struct Handshake<'a> {
@@ -71,6 +72,10 @@ impl Handshake<'_> {
         let established = match self.perform_as(&first).await {
             Err(refusal @ Failure::WrongPassword(_)) => match self.login.fallback_credentials(&first).await {
                 Some(second) => self.perform_as(&second).await,
+                None if self.login.is_optional && !self.login.may_change() => {
+                    let anonymous = Credentials { user: Some("default".into()), password: None };
+                    self.perform_as(&anonymous).await.or(Err(refusal))
+                }
                 None => Err(refusal),
             },
             established => established,
@@ -153,9 +158,14 @@ impl Handshake<'_> {
         let login: Vec<_> =
             auth.iter().chain(&self.login.select()).map(|command| open.wire.send(command)).collect();
         let pending: Vec<_> = commands.iter().map(|command| open.wire.send(command)).collect();
-        for reply in login {
+        for (index, reply) in login.into_iter().enumerate() {
             if let Value::Error(error) = open.wait_for(reply).await.map_err(broke)? {
-                return Err(refusal(&error));
+                // A server without logins answers AUTH with a plain error.
+                let is_login = self.login.is_optional && index < auth.iter().len() && error.code() == "ERR";
+                return Err(match refusal(&error) {
+                    Failure::Other(fault) if is_login && !is_final(&error) => Failure::WrongPassword(fault),
+                    failure => failure,
+                });
             }
         }
         let mut answers = Vec::with_capacity(pending.len());
@@ -189,12 +199,15 @@ impl RawConnection {
         self.wait_for(self.wire.send(command)).await
     }
 
-    async fn wait_for<T>(&mut self, mut reply: impl Future<Output = T> + Unpin) -> T {
-        tokio::select! {
-            biased;
-            reply = &mut reply => reply,
-            // The driver has failed all requests.
-            () = &mut self.driver => reply.await,
-        }
+    async fn wait_for(&mut self, mut reply: Pending) -> Result<Value, Broken> {
+        Pace::step(async {
+            tokio::select! {
+                biased;
+                reply = &mut reply => reply,
+                // The driver has failed all requests.
+                () = &mut self.driver => reply.await,
+            }
+        })
+        .await
     }
 }

@@ -17,6 +17,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 
 use crate::clock::{Clock, SystemClock};
+use crate::node::pace::Pace;
 use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
@@ -67,6 +68,10 @@ const SILENT_REQUESTS: u32 = 2;
 
 /// One such request is enough if the connection was idle for this long. Load balancers and NAT forget idle connections silently.
 const IDLE: Duration = Duration::from_secs(1);
+
+/// One is also enough if nothing has been answered for this long since it was sent. On a machine that was frozen,
+/// no clock may show that the connection was idle.
+const LONG_SILENCE: Duration = Duration::from_millis(300);
 
 /// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some servers accept every
 /// connection and then break it.
@@ -242,7 +247,8 @@ impl Link {
                         residents::register(runtime, Arc::<Shared>::downgrade(&self.shared));
                         *state =
                             State::Connecting { done: done.clone(), failed: failed.clone(), since, runtime };
-                        tokio::spawn(Arc::clone(&self.shared).connect(failures, finished));
+                        let connecting = Arc::clone(&self.shared).connect(failures, finished);
+                        tokio::spawn(Pace::scope(Pace::current(), connecting));
                         (done, failed)
                     }
                 }
@@ -611,10 +617,12 @@ impl Shared {
     /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to answer. Without this
     /// count, a half-open connection would time out for ever, and never be replaced.
     pub(crate) fn on_timeout(&self, live: &Arc<Connection>, since: protocol::Instant) {
-        if clock::coarse_now().saturating_since(since) >= SILENCE {
+        let waited = clock::coarse_now().saturating_since(since);
+        if waited >= SILENCE {
             let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
             let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
-            if silent >= SILENT_REQUESTS || since.saturating_since(used) >= IDLE {
+            let is_dead = since.saturating_since(used) >= IDLE || used <= since && waited >= LONG_SILENCE;
+            if silent >= SILENT_REQUESTS || is_dead {
                 self.replace(live, None);
             }
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::node::redis::client::Command;
 use crate::node::{NodeFault, Remedy, Uptime};
+use crate::protocol::ServerRun;
 use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
@@ -16,6 +17,8 @@ use crate::sync::Mutex;
 pub(crate) struct ServerInfo {
     /// A new one for each start of the server. Empty if it is unknown.
     run_id: String,
+    /// How many restarts and promotions of the node's server the client has seen.
+    run_number: u64,
     /// The id of the server's data history. A promotion begins a new history.
     replication_id: String,
     is_replica: bool,
@@ -54,6 +57,7 @@ impl ServerInfo {
         let former = field(replication, "master_replid2").unwrap_or_default();
         Some(Self {
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
+            run_number: 0,
             replication_id: replication_id.to_owned(),
             is_replica: field(replication, "role") == Some("slave"),
             // Valkey has its own name for this field.
@@ -87,6 +91,7 @@ impl ServerInfo {
             (true, Some(a), Some(b)) => earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START,
             _ => self.run_id == earlier.run_id,
         };
+        self.run_number = earlier.run_number + u64::from(!is_same_run || is_promoted);
         if !is_same_run {
             // A server that restarted here began after it was last alive. One that claims to be older is
             // another server, or its clock was set ahead and its uptime is wrong.
@@ -110,6 +115,12 @@ impl ServerInfo {
         // A replica grants nothing, so a grant means that it was promoted a moment ago.
         let since = if self.is_replica { now } else { self.took_over.unwrap_or(started).max(started) };
         Uptime::AtLeast(now.saturating_duration_since(since))
+    }
+
+    /// `None` if the server does not tell its uptime.
+    pub(crate) fn run(&self, now: Instant) -> Option<ServerRun> {
+        let Uptime::AtLeast(uptime) = self.uptime(now) else { return None };
+        Some(ServerRun { number: self.run_number, uptime })
     }
 
     /// True if the server shows all that a Redis or Valkey shows of its identity.

@@ -110,15 +110,7 @@ fn the_forms_of_other_clients_mean_the_same_as_ours() {
 #[test]
 fn a_refusal_names_the_cause_and_what_to_write() {
     for (url, said) in [
-        (
-            "redis://hunter2@h",
-            "write redis://:PASSWORD@HOST, or redis://USER:@HOST for a user without a password",
-        ),
         ("redis://hunter2@h?username=ann", "may be a password or a user"),
-        ("redis://hunter2@h?password=", "may be a password or a user"),
-        ("rediss+cluster://hunter2@h", "rediss+cluster://:PASSWORD@HOST"),
-        ("redis-sentinel://hunter2@h#m", "redis+sentinel://USER:@HOST"),
-        ("unix://hunter2@/s", "redis+unix://:PASSWORD@/PATH"),
         ("redis://h/1?db=2", "db and its path contradict each other"),
         ("redis://h?db=1&database=2", "db and database contradict each other"),
         ("redis://h?db=1&db=2", "it gives db two values"),
@@ -180,7 +172,7 @@ fn each_url_of_the_manual_is_valid() {
     let words = page.split(|letter: char| letter.is_whitespace() || "`'".contains(letter));
     let urls: Vec<&str> = words.filter(|word| word.contains("://") && !word.ends_with("//")).collect();
     assert!(urls.len() > 15, "{urls:?}");
-    for url in urls.into_iter().filter(|url| *url != "redis://WORD@HOST") {
+    for url in urls {
         let meaning = meaning(&url.replace("PORT", "1"));
         assert!(
             meaning.as_ref().err().is_none_or(|error| error.contains("cannot read /etc/")),

@@ -1,0 +1,204 @@
+//! A single server that restarts while callers wait, without the restart guard.
+//!
+//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its data or with
+//! none. The callers judge its grants by the library's [`Witness`] and `Quarantine`. Requests take no time: the
+//! main model checks their delays.
+
+use std::time::Duration;
+
+use redsync_proto::{ServerRun, Witness};
+use stateright::{Model, Path, Property};
+
+use crate::rules::Rule;
+use crate::time::{self, TICK};
+
+const NAMES: [&str; 3] = ["A", "B", "C"];
+
+const EXPIRY: u8 = 3;
+
+/// The world ends after this tick.
+const LAST: u8 = 2 * EXPIRY + 1;
+
+/// The world, with one rule broken or none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Restart {
+    pub(crate) broken: Option<Rule>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct State {
+    now: u8,
+    /// The caller that has the key, and until when.
+    key: Option<(usize, u8)>,
+    /// When the server restarted, and whether it kept its data.
+    restart: Option<(u8, bool)>,
+    callers: [Caller; 3],
+    /// True once a caller that saw a holder before the restart has taken the lock beside another.
+    has_witness_overlapped: bool,
+    /// True once a caller has ignored a grant although it had seen that the server kept its data.
+    has_doubted_in_vain: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Caller {
+    is_done: bool,
+    /// It holds the lock until this tick.
+    trusts_until: Option<u8>,
+    witness: Witness,
+    /// The holder that it saw last before the restart, and whether it has seen that one since.
+    saw: Option<(usize, bool)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Tick,
+    /// A waiter requests the lock, or a holder renews it.
+    Ask(usize),
+    /// A holder releases the lock, or a waiter gives up.
+    Leave(usize),
+    Restart {
+        keeps_data: bool,
+    },
+}
+
+impl Restart {
+    pub(crate) const NAME: &str = "one-restarts";
+    pub(crate) const WORDS: &str = "one server restarts under a holder and two waiters; no restart guard";
+
+    fn request(self, state: &mut State, number: usize) {
+        let run = ServerRun {
+            number: state.restart.is_some().into(),
+            uptime: TICK * u32::from(state.now - state.restart.map_or(0, |(at, _)| at)),
+        };
+        let (holder, has_rival) = (state.holder(), state.workers() > 0);
+        let caller = &mut state.callers[number];
+        if let Some(holder) = holder.filter(|holder| *holder != number) {
+            caller.saw = match state.restart {
+                None => Some((holder, false)),
+                Some(_) => caller.saw.map(|(before, again)| (before, again || before == holder)),
+            };
+            match self.broken {
+                Some(Rule::WitnessesDoubtRestarts) => return,
+                Some(Rule::OnlyTheSameHolderEndsDoubt) => caller.witness = Witness::default(),
+                Some(Rule::TheSameHolderEndsDoubt) if state.restart.is_some() => return,
+                _ => {}
+            }
+            return caller.witness.saw(NAMES[holder], run);
+        }
+        // A caller keeps the key even if it ignores the grant.
+        state.key = Some((number, state.now + EXPIRY));
+        let uptime = caller.witness.uptime(run);
+        if time::quarantine(EXPIRY).vote(uptime, Duration::ZERO).is_ok() {
+            caller.trusts_until = Some(state.now + EXPIRY);
+            state.has_witness_overlapped |= has_rival && caller.saw.is_some();
+        } else {
+            state.has_doubted_in_vain |= caller.saw.is_none_or(|(_, again)| again);
+        }
+    }
+}
+
+impl State {
+    fn holder(&self) -> Option<usize> {
+        self.key.filter(|(_, until)| self.now < *until).map(|(holder, _)| holder)
+    }
+
+    fn works(&self, number: usize) -> bool {
+        self.callers[number].trusts_until.is_some_and(|until| self.now < until)
+    }
+
+    fn workers(&self) -> usize {
+        (0..NAMES.len()).filter(|number| self.works(*number)).count()
+    }
+
+    /// True if a caller that never saw a holder before the restart has got the lock since. Only the restart guard
+    /// would have stopped it.
+    fn has_newcomer(&self) -> bool {
+        self.restart.is_some()
+            && self.callers[1..].iter().any(|it| it.saw.is_none() && it.trusts_until.is_some())
+    }
+
+    fn leave(&mut self, number: usize) {
+        self.key.take_if(|(holder, _)| *holder == number);
+        self.callers[number] = Caller { is_done: true, ..Caller::default() };
+    }
+}
+
+impl Model for Restart {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        let mut state = State::default();
+        self.request(&mut state, 0);
+        vec![state]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        steps.extend((state.now < LAST).then_some(Step::Tick));
+        for number in (0..NAMES.len()).filter(|number| !state.callers[*number].is_done) {
+            steps.extend([Step::Ask(number), Step::Leave(number)]);
+        }
+        if state.restart.is_none() {
+            steps.extend([true, false].map(|keeps_data| Step::Restart { keeps_data }));
+        }
+    }
+
+    fn next_state(&self, before: &State, step: Step) -> Option<State> {
+        let mut state = before.clone();
+        match step {
+            Step::Tick => state.now += 1,
+            Step::Ask(number) if state.callers[number].trusts_until.is_none() => {
+                self.request(&mut state, number);
+            }
+            Step::Ask(number) if state.works(number) && state.holder() == Some(number) => {
+                let until = state.now + EXPIRY;
+                (state.key, state.callers[number].trusts_until) = (Some((number, until)), Some(until));
+            }
+            // A holder whose renewal fails has lost the lock.
+            Step::Ask(number) | Step::Leave(number) => state.leave(number),
+            Step::Restart { keeps_data } => {
+                (state.restart, state.key) =
+                    (Some((state.now, keeps_data)), state.key.filter(|_| keeps_data));
+            }
+        }
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("a caller that saw a holder never starts beside one", |_, state: &State| {
+                !state.has_witness_overlapped
+            }),
+            Property::always("only a newcomer makes a second holder", |_, state: &State| {
+                state.workers() < 2 || state.has_newcomer()
+            }),
+            Property::always("no caller doubts a server without a reason", |_, state: &State| {
+                !state.has_doubted_in_vain
+            }),
+            Property::sometimes(
+                "a waiter gets the lock after the server lost its data",
+                |_, state: &State| {
+                    matches!(state.restart, Some((_, false)))
+                        && state.works(1)
+                        && state.callers[1].saw.is_some()
+                },
+            ),
+            // The rule's limit.
+            Property::sometimes("a newcomer starts beside the holder", |_, state: &State| {
+                state.workers() > 1
+            }),
+        ]
+    }
+}
+
+/// The steps of `path`, in words.
+pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
+    let words = |step: Step| match step {
+        Step::Tick => "time passes".to_owned(),
+        Step::Ask(number) => format!("{} requests or renews the lock", NAMES[number]),
+        Step::Leave(number) => format!("{} releases the lock, or gives up", NAMES[number]),
+        Step::Restart { keeps_data: true } => "the server restarts with its data".to_owned(),
+        Step::Restart { keeps_data: false } => "the server restarts without its data".to_owned(),
+    };
+    path.into_actions().into_iter().map(words).collect()
+}

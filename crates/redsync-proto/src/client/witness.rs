@@ -1,0 +1,80 @@
+//! What a caller knows about a single server's restart, because it has seen a holder before it.
+//!
+//! With one server the restart guard is off, because it would delay every lock after each start. But a caller
+//! that has seen the lock taken knows that a restart may have lost a live lease. For that caller alone, the
+//! restarted server is in quarantine.
+
+use alloc::string::String;
+use core::time::Duration;
+
+use crate::{Token, Uptime};
+
+/// One start of a server, and how long it has been up since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerRun {
+    /// Changes whenever the server may have lost its leases.
+    pub number: u64,
+    /// A lower bound.
+    pub uptime: Duration,
+}
+
+/// The last holder that one call has seen, and in which run of the server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Witness(Option<(u64, String)>);
+
+impl Witness {
+    /// Records that the server named `holder` during `run`.
+    ///
+    /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the server has kept
+    /// its data. Any other may be a waiter that got the lost lease's place. All readers have the same name.
+    pub fn saw(&mut self, holder: &str, run: ServerRun) {
+        let is_news = match &self.0 {
+            None => true,
+            Some((number, _)) if *number == run.number => true,
+            Some((_, known)) => known == holder && holder != Token::READERS,
+        };
+        if is_news {
+            self.0 = Some((run.number, holder.into()));
+        }
+    }
+
+    /// The uptime by which the [`Quarantine`](crate::Quarantine) judges a grant during `run`.
+    ///
+    /// SAFETY RULE (protocol §10): a call that has seen a holder does not trust a server that started later.
+    pub fn uptime(&self, run: ServerRun) -> Uptime {
+        match self.0 {
+            Some((number, _)) if number != run.number => Uptime::AtLeast(run.uptime),
+            _ => Uptime::Unbroken,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn run(number: u64) -> ServerRun {
+        ServerRun { number, uptime: Duration::from_secs(1) }
+    }
+
+    fn doubts_after(sights: &[(&str, u64)]) -> bool {
+        let mut witness = Witness::default();
+        sights.iter().for_each(|(holder, number)| witness.saw(holder, run(*number)));
+        witness.uptime(run(1)) != Uptime::Unbroken
+    }
+
+    #[test]
+    fn only_a_restart_after_the_sight_of_a_holder_is_doubted() {
+        assert!(!doubts_after(&[]));
+        assert!(!doubts_after(&[("a", 1)]));
+        assert!(doubts_after(&[("a", 0)]));
+    }
+
+    #[test]
+    fn only_the_last_holder_from_before_ends_the_doubt() {
+        assert!(!doubts_after(&[("a", 0), ("b", 0), ("b", 1)]));
+        assert!(doubts_after(&[("a", 0), ("b", 0), ("a", 1)]));
+        assert!(doubts_after(&[("a", 0), ("b", 1), ("b", 1)]));
+        assert!(doubts_after(&[(Token::READERS, 0), (Token::READERS, 1)]));
+    }
+}

@@ -1,0 +1,132 @@
+//! Connects to the nodes before a request, and keeps a try within the limit of its wait (protocol §6).
+//!
+//! A wait's limit is a deadline. But it must not cost the caller a free lock on a server that is merely far
+//! away. So in the first try, each step gets a few of that server's measured round trips, even after the
+//! deadline. A server that has never answered gets none.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::clock::until;
+use crate::engine::Engine;
+use crate::error::{Error, NodeError, Operation};
+use crate::node::FaultKind;
+use crate::node::pace::Pace;
+use crate::protocol::LockName;
+use crate::settings::Settings;
+use crate::wait::TryLimit;
+
+impl Engine {
+    /// True if a majority of the nodes has a connection for requests about the lock `name`.
+    pub(crate) fn is_connected(&self, name: Option<&LockName>) -> bool {
+        self.nodes.iter().filter(|node| node.connecting(name).is_some()).count() <= self.quorum.tolerated()
+    }
+
+    /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting in the
+    /// background.
+    ///
+    /// Call this before a request, so that connecting counts neither against its time-out nor against the
+    /// validity. Cancel safe.
+    pub(crate) async fn connect(&self, name: Option<&LockName>) {
+        if self.is_connected(name) {
+            return;
+        }
+        let connecting = self.nodes.iter().zip(&self.paces).filter_map(|(node, pace)| {
+            Some(Box::pin(Pace::scope(Some(Arc::clone(pace)), node.connecting(name)?)))
+        });
+        let mut connecting: Vec<_> = connecting.collect();
+        let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
+        poll_fn(|context| {
+            connecting.retain_mut(|node| match node.as_mut().poll(context) {
+                Poll::Ready(connected) => {
+                    missing = missing.saturating_sub(connected.is_ok().into());
+                    false
+                }
+                Poll::Pending => true,
+            });
+            if missing == 0 || connecting.len() < missing { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// As [`connect`](Self::connect), for a try. Fails if its `limit` comes first.
+    pub(crate) async fn connect_within(&self, settings: &Settings, limit: TryLimit) -> Result<(), Error> {
+        let (name, began) = (Some(&settings.name), self.clock.now());
+        let mut connecting = pin!(self.connect(name));
+        let mut end = limit.end();
+        while until(&*self.clock, end, &mut connecting).await.is_none() && !self.is_connected(name) {
+            let now = self.clock.now();
+            let after = now.saturating_since(began);
+            let missing = self.everyone().filter(|index| self.nodes[*index].connecting(name).is_some());
+            let patience_left = |pace: &Pace| {
+                pace.patience().min(settings.timeout()).saturating_sub(pace.since_last_step().min(after))
+            };
+            let left = missing.clone().map(|index| patience_left(&self.paces[index])).max();
+            let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
+                let late = |index: usize| NodeError::Timeout { node: self.nodes[index].to_string(), after };
+                return Err(self.no_quorum(name.cloned(), Operation::Lock, missing.map(late).collect()));
+            };
+            end = Some(now + left);
+        }
+        Ok(())
+    }
+
+    /// How long the next request of a try may take, as far as its `limit` goes.
+    pub(crate) fn time_for(&self, settings: &Settings, limit: TryLimit) -> Duration {
+        let left = self.time_until(limit.end());
+        if left < settings.timeout() { left.max(self.patience(settings, limit)) } else { left }
+    }
+
+    /// How long a majority may take to answer a request of the first try, even after the deadline.
+    pub(crate) fn patience(&self, settings: &Settings, limit: TryLimit) -> Duration {
+        let mut patience: Vec<_> = self.paces.iter().map(|pace| pace.patience()).collect();
+        // A node that has never answered says nothing about the others.
+        patience.retain(|patience| limit.is_first() && !patience.is_zero());
+        patience.sort_unstable();
+        patience.get(self.quorum.majority() - 1).map_or(Duration::ZERO, |own| settings.timeout().min(*own))
+    }
+
+    /// Connects for a try, if that is necessary. Returns true if the try uses connections from before, which the
+    /// network may have dropped in silence.
+    pub(crate) async fn connect_for_try(&self, settings: &Settings, limit: TryLimit) -> Result<bool, Error> {
+        if self.is_connected(Some(&settings.name)) {
+            return Ok(true);
+        }
+        Box::pin(self.connect_within(settings, limit)).await?;
+        // The client may only have waited for the sentinels, and kept an old connection.
+        Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
+    }
+
+    /// True if a request has failed with `error` because its connections were dead, and new ones are open now.
+    /// The caller may then repeat it.
+    pub(crate) async fn has_reconnected(&self, settings: &Settings, limit: TryLimit, error: &Error) -> bool {
+        let Error::NoQuorum { nodes, .. } = error else { return false };
+        let is_connected = || self.is_connected(Some(&settings.name));
+        if self.time_until(limit.end()).is_zero() {
+            return false;
+        }
+        if is_connected() {
+            // Another caller has reconnected already.
+            return nodes.iter().any(|node| {
+                matches!(node, NodeError::Failed { source, .. } if source.kind() == FaultKind::Disconnected)
+            });
+        }
+        // A node expects a new connection to take as long as the last one. After a silence, the path may be a
+        // new one, so it gets more time.
+        let was_silent = nodes.iter().any(|node| matches!(node, NodeError::Timeout { .. }));
+        let end = self.clock.now() + if was_silent { settings.timeout() / 2 } else { Duration::ZERO };
+        while self.connect_within(settings, limit).await.is_ok() && !is_connected() {
+            let next = self.clock.now() + RECONNECT_PAUSE;
+            if next > limit.end().map_or(end, |limit| limit.min(end)) {
+                break;
+            }
+            self.clock.sleep_until(next).await;
+        }
+        is_connected()
+    }
+}
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(5);

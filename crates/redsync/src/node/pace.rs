@@ -1,0 +1,75 @@
+//! How fast a node answers, so that a wait with a limit can tell a distant server from a silent one.
+//!
+//! The engine has a [`Pace`] for each node, and connects within its [scope](Pace::scope). The node times the
+//! steps of a new connection there: the look-up, TCP, TLS and each round trip of the handshake.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+
+use crate::sync::Mutex;
+
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    /// In microseconds: the last round trip, or the slowest step of connecting since then.
+    round_trip: AtomicU64,
+    has_replied: AtomicBool,
+    last_step: Mutex<Option<Instant>>,
+}
+
+tokio::task_local! {
+    static CURRENT: Option<Arc<Pace>>;
+}
+
+impl Pace {
+    /// Runs `connecting`, and records its steps in `pace`.
+    pub(crate) fn scope<F: Future>(
+        pace: Option<Arc<Self>>,
+        connecting: F,
+    ) -> impl Future<Output = F::Output> {
+        CURRENT.scope(pace, connecting)
+    }
+
+    /// The pace of the present scope, for a task that connects on behalf of this one.
+    #[cfg(feature = "redis")]
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Runs one step of connecting, and records it if it succeeds.
+    #[cfg(feature = "redis")]
+    pub(crate) async fn step<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let began = Instant::now();
+        let answer = step.await?;
+        if let Some(pace) = Self::current() {
+            pace.round_trip.fetch_max(began.elapsed().as_micros() as u64, Relaxed);
+            *pace.last_step.lock() = Some(Instant::now());
+        }
+        Ok(answer)
+    }
+
+    /// Records a reply to a request for a lock.
+    pub(crate) fn record_reply(&self, took: Duration) {
+        self.round_trip.store(took.as_micros() as u64, Relaxed);
+        self.has_replied.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_replied(&self) -> bool {
+        self.has_replied.load(Relaxed)
+    }
+
+    /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero if it has
+    /// never answered.
+    pub(crate) fn patience(&self) -> Duration {
+        Duration::from_micros(self.round_trip.load(Relaxed)) * ROUND_TRIPS
+    }
+
+    /// How long ago the node answered a step of connecting.
+    pub(crate) fn since_last_step(&self) -> Duration {
+        self.last_step.lock().map_or(Duration::MAX, |at| at.elapsed())
+    }
+}
+
+/// One request may take several round trips, as after `NOSCRIPT`.
+const ROUND_TRIPS: u32 = 4;

@@ -1,0 +1,365 @@
+//! Each way for work to end, with each kind of work, and when the next holder may start.
+//!
+//! Each row runs in a process of its own, which the test leads through the [`Stage`]s one by one.
+
+use std::future::pending;
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+use std::{env, io, thread};
+
+use redsync::clock::DrivenClock;
+use redsync::node::MemoryNode;
+use redsync::{Mutex, Redsync};
+use redsync_testkit::{RedisServer, wait_until};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::support::{DEADLINE, connect_to, over};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Returns,
+    Fails,
+    Panics,
+    IsAborted,
+    LosesSelect,
+    RuntimeCloses,
+    MainReturns,
+    /// The task is aborted, and the program calls `shutdown`.
+    Shutdown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Async,
+    SpawnBlocking,
+    RunBlocking,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+enum Stage {
+    /// The program has ended the work in the row's way. A thread of the work still runs.
+    Cut,
+    /// The work has ended, with all its threads.
+    Done,
+    /// The process has exited.
+    Exit,
+}
+
+/// From which stage on the lock is free, for the kinds `Async`, `SpawnBlocking` and `RunBlocking`.
+///
+/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names these rows.
+const TABLE: [(Way, [Stage; 3]); 8] = {
+    use Stage::{Cut, Done, Exit};
+    [
+        (Way::Returns, [Done, Done, Done]),
+        (Way::Fails, [Done, Done, Done]),
+        (Way::Panics, [Done, Done, Done]),
+        (Way::IsAborted, [Cut, Cut, Done]),
+        (Way::LosesSelect, [Cut, Cut, Done]),
+        (Way::RuntimeCloses, [Exit, Exit, Done]),
+        (Way::MainReturns, [Exit, Exit, Exit]),
+        (Way::Shutdown, [Cut, Cut, Done]),
+    ]
+};
+
+const KINDS: [Kind; 3] = [Kind::Async, Kind::SpawnBlocking, Kind::RunBlocking];
+
+/// No lock expires during a test.
+const LONG: Duration = Duration::from_secs(300);
+
+/// Tells this test binary which row to play, and the server's URL.
+const ROW: &str = "REDSYNC_TEST_ROW";
+
+#[test]
+fn the_next_holder_may_start_when_the_table_says() {
+    if let Ok(row) = env::var(ROW) {
+        let words: Vec<&str> = row.split(' ').collect();
+        let [way, kind, flavour] = [0, 1, 2].map(|at| words[at].parse::<usize>().unwrap());
+        return play(TABLE[way].0, KINDS[kind], runtime(flavour), words[3]);
+    }
+    let server = RedisServer::start();
+    thread::scope(|scope| {
+        for (kind, flavour) in (0..KINDS.len()).flat_map(|kind| [(kind, 0), (kind, 1)]) {
+            let server = &server;
+            scope.spawn(move || (0..TABLE.len()).for_each(|way| check_row(server, way, kind, flavour)));
+        }
+    });
+}
+
+fn check_row(server: &RedisServer, way: usize, kind: usize, flavour: usize) {
+    let (row, free_from) = (format!("{way} {kind} {flavour} {}", server.url()), TABLE[way].1[kind]);
+    let what = format!("{:?}, {:?}, flavour {flavour}", TABLE[way].0, KINDS[kind]);
+    let mut player = Player::start(&row);
+    player.awaits("works");
+    for stage in [Stage::Cut, Stage::Done, Stage::Exit] {
+        // When `main` returns, the exit follows the last thread at once.
+        if TABLE[way].0 == Way::MainReturns
+            && (stage == Stage::Done || stage == Stage::Cut && KINDS[kind] == Kind::Async)
+        {
+            continue;
+        }
+        player.goes_to(stage);
+        let is_free = || server.get(&row).is_none();
+        match stage {
+            // The exit waits for the release.
+            Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
+            _ if stage >= free_from => wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free),
+            _ => {
+                // Time for a release that must not come.
+                thread::sleep(Duration::from_millis(100));
+                assert!(!is_free(), "{what}: free at {stage:?}");
+            }
+        }
+    }
+}
+
+/// The process that plays a row. Each line of its input takes it to the next stage.
+struct Player(Child, Lines<BufReader<ChildStdout>>);
+
+impl Player {
+    fn start(row: &str) -> Self {
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(["--exact", "endings::the_next_holder_may_start_when_the_table_says", "--nocapture"]);
+        command.env(ROW, row).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.env("RUST_BACKTRACE", "0").spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        Self(child, lines)
+    }
+
+    fn awaits(&mut self, word: &str) {
+        assert!(self.1.any(|line| line.unwrap() == format!("@{word}")), "the process ends before {word}");
+    }
+
+    fn goes_to(&mut self, stage: Stage) {
+        writeln!(self.0.stdin.as_ref().unwrap()).unwrap();
+        match stage {
+            Stage::Exit => assert!(self.0.wait().unwrap().success()),
+            _ => self.awaits(&format!("{stage:?}")),
+        }
+    }
+}
+
+impl Drop for Player {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
+}
+
+fn say(word: &str) {
+    println!("\n@{word}");
+}
+
+/// The part of the child process. This function stands for its `main`.
+fn play(way: Way, kind: Kind, runtime: Runtime, url: &str) {
+    let ((cut, is_cut), (finish, may_finish)) = (oneshot::channel(), oneshot::channel());
+    let (exit, may_exit) = oneshot::channel();
+    thread::spawn(move || {
+        for (_line, go) in io::stdin().lines().zip([cut, finish, exit]) {
+            _ = go.send(());
+        }
+    });
+    let redsync = over([url.to_owned()]);
+    let mutex = redsync.mutex(env::var(ROW).unwrap()).expiry(LONG);
+    let (work, has_ended) = work(mutex, way, kind, may_finish);
+    let done = move || {
+        _ = has_ended.recv();
+        say("Done");
+        may_exit.blocking_recv()
+    };
+    let closes = matches!(way, Way::RuntimeCloses | Way::MainReturns);
+    runtime.block_on(async {
+        if way == Way::LosesSelect {
+            tokio::select! {
+                () = work => {}
+                _ = is_cut => {}
+            }
+            return;
+        }
+        let task = tokio::spawn(work);
+        is_cut.await.unwrap();
+        if matches!(way, Way::IsAborted | Way::Shutdown) {
+            task.abort();
+        }
+        if way == Way::Shutdown {
+            redsync.shutdown().await;
+        }
+    });
+    say("Cut");
+    if closes {
+        drop(runtime);
+    } else {
+        return runtime.block_on(runtime.spawn_blocking(done)).unwrap().unwrap();
+    }
+    if way == Way::RuntimeCloses {
+        done().unwrap();
+    }
+}
+
+/// Returns work under `mutex` that ends when `may_finish` says so, and a channel that closes at that time.
+fn work(
+    mutex: Mutex,
+    way: Way,
+    kind: Kind,
+    may_finish: oneshot::Receiver<()>,
+) -> (impl Future<Output = ()>, mpsc::Receiver<()>) {
+    let ((go, may_end), (ended, has_ended)) = (oneshot::channel(), mpsc::channel());
+    thread::spawn(move || {
+        _ = may_finish.blocking_recv();
+        drop((go, ended));
+    });
+    let end = move || match way {
+        Way::Fails => Err("the test asked for this"),
+        Way::Panics => panic!("the test asked for this"),
+        _ => Ok(()),
+    };
+    let on_thread = move |may_end: oneshot::Receiver<()>| {
+        say("works");
+        _ = may_end.blocking_recv();
+        end()
+    };
+    let work = async move {
+        _ = match kind {
+            Kind::Async => {
+                let work = async {
+                    say("works");
+                    _ = may_end.await;
+                    end()
+                };
+                mutex.run(work).await
+            }
+            Kind::SpawnBlocking => {
+                mutex.run(async { spawn_blocking(move || on_thread(may_end)).await.unwrap() }).await
+            }
+            Kind::RunBlocking => mutex.run_blocking(move |_| on_thread(may_end)).await,
+        };
+    };
+    (work, has_ended)
+}
+
+fn runtime(flavour: usize) -> Runtime {
+    let mut builder = if flavour == 0 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    builder.worker_threads(2).enable_all().build().unwrap()
+}
+
+/// Starts work under a lock, and drops it.
+async fn cut_off<W: Future>(run: impl FnOnce(oneshot::Sender<()>) -> W) {
+    let (began, has_begun) = oneshot::channel();
+    tokio::select! {
+        _ = run(began) => panic!("the work has ended"),
+        _ = has_begun => {}
+    }
+}
+
+async fn endless(began: oneshot::Sender<()>) {
+    began.send(()).unwrap();
+    pending::<()>().await;
+}
+
+/// How long `name` stays taken, under paused time.
+async fn closed_for(redsync: &Redsync, name: &str) -> Duration {
+    let began = tokio::time::Instant::now();
+    while redsync.inspect(name).await.unwrap().holder().is_some() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    began.elapsed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_off_work_keeps_its_lock_for_20_ms() {
+    let server = RedisServer::start();
+    let mutex = connect_to(&server).await.mutex("name").expiry(LONG);
+    let mut cut = Instant::now();
+
+    cut_off(|began| {
+        mutex.run(async {
+            cut = Instant::now();
+            endless(began).await;
+        })
+    })
+    .await;
+
+    wait_until("the lock is released", DEADLINE, || server.get("name").is_none());
+    assert!(cut.elapsed() >= Duration::from_millis(20), "{:?}", cut.elapsed());
+}
+
+#[tokio::test]
+async fn a_try_right_after_cut_off_work_gets_the_lock_even_if_the_clock_stands_still() {
+    let redsync = Redsync::builder().urls("memory:").clock(DrivenClock::new()).build().unwrap();
+    let mutex = redsync.mutex("name");
+
+    for mutex in [mutex.clone().wait(redsync::Wait::tries(1)), mutex.wait(Duration::from_millis(1))] {
+        cut_off(|began| mutex.run(endless(began))).await;
+
+        timeout(DEADLINE, mutex.lock()).await.unwrap().unwrap().unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off_work_of_each_kind_keeps_its_lock_closed_for_the_lock_delay() {
+    const DELAY: Duration = Duration::from_secs(2);
+    let redsync = Redsync::new(MemoryNode::new()).unwrap();
+    let (mutex, all) = (redsync.mutex("a").lock_delay(DELAY), redsync.lock_all(["a", "b"]).lock_delay(DELAY));
+    let (election, job) =
+        (redsync.election("a").lock_delay(DELAY), redsync.once("a", LONG).lock_delay(DELAY));
+    let assert_closed = async || {
+        let closed = closed_for(&redsync, "a").await;
+        assert!((DELAY..DELAY + Duration::from_millis(10)).contains(&closed), "{closed:?}");
+    };
+
+    cut_off(|began| mutex.run(endless(began))).await;
+    assert_closed().await;
+    cut_off(|began| all.run(endless(began))).await;
+    assert_closed().await;
+    cut_off(|began| job.run(async { Ok::<_, ()>([endless(began).await]) })).await;
+    assert_closed().await;
+    cut_off(|began| {
+        let mut began = Some(began);
+        election.lead(move |_| endless(began.take().unwrap()))
+    })
+    .await;
+    assert_closed().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unlock_and_work_that_has_ended_free_the_lock_at_once_after_earlier_work_was_cut_off() {
+    let redsync = Redsync::new(MemoryNode::new()).unwrap();
+    for unlocks in [true, false] {
+        let guard = redsync.mutex("a").lock_delay(LONG).lock().await.unwrap();
+        cut_off(|began| guard.run(endless(began))).await;
+
+        if unlocks {
+            guard.unlock().await.unwrap();
+        } else {
+            guard.run(async {}).await.unwrap();
+            drop(guard);
+        }
+
+        assert!(closed_for(&redsync, "a").await <= Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn cut_off_work_keeps_its_lock_if_its_runtime_closes_next() {
+    let server = RedisServer::start();
+    // This flavour runs no task after `block_on`, so the runtime certainly closes within the 20 ms.
+    let runtime = runtime(0);
+
+    runtime.block_on(async {
+        let redsync = connect_to(&server).await;
+        let plain = redsync.mutex("plain").expiry(LONG);
+        let delayed = redsync.mutex("delayed").expiry(LONG).lock_delay(Duration::from_secs(1));
+        let closed = redsync.mutex("closed").expiry(LONG).hold_at_least(2 * LONG);
+        cut_off(|began| plain.run(delayed.run(closed.run(endless(began))))).await;
+    });
+    drop(runtime);
+
+    let left = |name| Duration::from_millis(server.pttl(name).max(0).unsigned_abs());
+    assert!(left("plain") > LONG / 2 && left("delayed") > LONG / 2);
+    assert!(left("closed") > LONG, "`hold_at_least` still holds");
+}

@@ -1,0 +1,138 @@
+//! A single server that restarts, without the restart guard. A caller that has seen a holder does not trust it
+//! for one expiry.
+
+use std::time::Duration;
+
+use redsync::{Error, Guard, Mutex, Redsync, Wait};
+use redsync_testkit::{RedisServer, wait_until};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::support::DEADLINE;
+
+/// The doubt lasts longer than any test.
+const LONG: Duration = Duration::from_secs(300);
+
+async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
+    let redsync = Redsync::builder().urls(server.url()).prefix("app:").connect().await.unwrap();
+    redsync.mutex("name").expiry(expiry).timeout_factor(0.4)
+}
+
+/// Returns when the client has seen the holder: it enters the queue only after its try was refused.
+fn queue(server: &RedisServer, mutex: Mutex) -> JoinHandle<Result<Guard, Error>> {
+    let before = server.waiting("app:name");
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    wait_until("the caller waits", DEADLINE, || server.waiting("app:name") > before);
+    waiter
+}
+
+async fn assert_waits<T>(waiter: &JoinHandle<T>) {
+    // Time for the caller to take a grant that must not count.
+    sleep(Duration::from_millis(300)).await;
+    assert!(!waiter.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
+    let server = RedisServer::start();
+    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let waiters = [queue(&server, mutex(&server, LONG).await), queue(&server, mutex(&server, LONG).await)];
+
+    server.restart();
+    wait_until("one waiter has the key, and one waits", DEADLINE, || server.waiting("app:name") == 1);
+
+    assert_waits(&waiters[0]).await;
+    assert!(holder.is_valid() && !waiters[1].is_finished());
+    assert!(mutex(&server, LONG).await.try_lock().await.unwrap().is_none(), "a newcomer is held off");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_does_not_trust_the_lock_that_another_waiter_hands_to_it() {
+    let server = RedisServer::start();
+    let _holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let waiters = [
+        queue(&server, mutex(&server, LONG).await.owner("0")),
+        queue(&server, mutex(&server, LONG).await.owner("1")),
+    ];
+    server.restart();
+    wait_until("one waiter has the key, and one waits", DEADLINE, || server.waiting("app:name") == 1);
+    let token = server.get("app:name").unwrap();
+    let first = usize::from(redsync::Token::from_text(token).unwrap().owner() == Some("1"));
+
+    waiters[first].abort();
+    wait_until("the other waiter has the key", DEADLINE, || server.waiting("app:name") == 0);
+
+    assert_waits(&waiters[1 - first]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
+    let server = RedisServer::start();
+    let redsync = Redsync::connect(server.url()).await.unwrap();
+    let polling =
+        redsync.mutex("name").expiry(LONG).wait(Wait::forever().retry_delay(Duration::from_millis(10)));
+    let pool = redsync.semaphore("pool", 1).expiry(LONG);
+    let (_holder, permit) = (polling.lock().await.unwrap(), pool.acquire().await.unwrap());
+    let slot = permit.guards().iter().next().unwrap().name().to_string();
+    let for_slot = tokio::spawn(async move { pool.acquire().await });
+    wait_until("the caller waits for the slot", DEADLINE, || {
+        server.keys().iter().any(|key| key.ends_with(":line"))
+    });
+    let tries = server.command_count("set");
+    let for_lock = tokio::spawn(async move { polling.lock().await });
+    wait_until("the caller polls", DEADLINE, || server.command_count("set") > tries + 10);
+
+    server.restart();
+    wait_until("the server has granted the slot", DEADLINE, || server.get(&slot).is_some());
+
+    assert_waits(&for_lock).await;
+    assert_waits(&for_slot).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
+    let server = RedisServer::start();
+    let holder = mutex(&server, Duration::from_secs(2)).await.lock().await.unwrap();
+    let waiter = queue(&server, mutex(&server, Duration::from_secs(2)).await);
+
+    server.restart();
+
+    let _next = timeout(2 * DEADLINE, waiter).await.unwrap().unwrap().unwrap();
+    assert!(!holder.is_valid());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_holder_on_the_restarted_server_ends_the_doubt() {
+    let server = RedisServer::builder().persistent().start();
+    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let waiter = queue(&server, mutex(&server, LONG).await);
+
+    server.restart();
+    wait_until("the waiter has renewed its entry", DEADLINE, || server.command_count("zadd") > 0);
+    holder.unlock().await.unwrap();
+
+    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_without_the_restart_guard_trusts_the_restarted_server() {
+    let server = RedisServer::start();
+    let _holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let waiter = queue(&server, mutex(&server, LONG).await.restart_guard(false));
+
+    server.restart();
+
+    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_server_and_a_new_connection_to_it_delay_no_hand_over() {
+    let server = RedisServer::start();
+    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let waiter = queue(&server, mutex(&server, LONG).await);
+
+    server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    holder.unlock().await.unwrap();
+
+    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}
