@@ -46,6 +46,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Validates `options`. The result describes an exclusive lock without fences.
+    #[inline]
     pub(crate) fn new(
         name: LockName,
         options: LockOptions,
@@ -208,7 +209,8 @@ impl LockOptions {
         let lease = max_expiry.unwrap_or(timing.lease);
         let hold = self.hold_at_least.and_then(|hold| Expiry::new(hold).ok());
         let longest = hold.map_or(lease, |hold| hold.max(lease));
-        Quarantine::of(longest, self.drift(longest).unwrap_or(timing.drift))
+        let drift = (longest != timing.expiry).then(|| self.drift(longest).ok()).flatten();
+        Quarantine::of(longest, drift.unwrap_or(timing.drift))
     }
 
     /// Checks the times that depend on the expiry, or on each other.

@@ -64,12 +64,15 @@ impl Token {
 
     fn assembled(random: [u8; Self::RANDOM_BYTES], facts: Option<Facts>, owner: &OwnerLabel) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut digits = [[0_u8; 2]; Self::RANDOM_BYTES];
-        for (pair, byte) in digits.iter_mut().zip(random) {
-            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        // Aligned and padded, so that `from_utf8` checks whole words.
+        #[repr(align(16))]
+        struct Digits([u8; 48]);
+        let mut digits = Digits([0; 48]);
+        for (pair, byte) in digits.0.chunks_exact_mut(2).zip(random) {
+            pair.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
         }
-        let digits =
-            core::str::from_utf8(digits.as_flattened()).unwrap_or_else(|_| unreachable!("digits are text"));
+        let digits = core::str::from_utf8(&digits.0).unwrap_or_else(|_| unreachable!("digits are text"));
+        let digits = &digits[..2 * Self::RANDOM_BYTES];
         let mut text = String::with_capacity(digits.len() + Facts::MOST_BYTES + 1 + owner.0.len());
         text.push_str(digits);
         if let Some(facts) = facts {

@@ -218,10 +218,10 @@ impl Release {
 /// expecting pushed grants.
 impl Drop for Release {
     fn drop(&mut self) {
-        {
+        if !self.pending.is_empty() {
             let mut inner = self.state.lock();
             self.pending.iter().for_each(|index| inner.leases.release_lost(*index));
-            inner.expected_until.take_if(|_| !self.pending.is_empty());
+            inner.expected_until = None;
         }
         self.state.expect_no_grants();
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, until};
@@ -42,6 +42,12 @@ struct Deadlines {
     alarms: Vec<Alarm>,
 }
 
+impl Deadlines {
+    fn has_task_in(&self, runtime: Id) -> bool {
+        self.alarms.iter().any(|alarm| alarm.runtime.id() == runtime)
+    }
+}
+
 /// A guard's key in [`Deadlines`]. The number makes it unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Deadline {
@@ -64,8 +70,16 @@ impl Renewer {
 
     /// Makes sure that `runtime` has a task that serves the deadlines.
     pub(crate) fn serve_in(self: &Arc<Self>, runtime: &Handle) {
+        let id = runtime.id();
+        if !self.deadlines.lock().has_task_in(id) {
+            self.spawn_task(runtime);
+        }
+    }
+
+    #[cold]
+    fn spawn_task(self: &Arc<Self>, runtime: &Handle) {
         let (id, mut deadlines) = (runtime.id(), self.deadlines.lock());
-        if deadlines.alarms.iter().any(|alarm| alarm.runtime.id() == id) {
+        if deadlines.has_task_in(id) {
             return;
         }
         let wake_up = Arc::<Notify>::default();

@@ -518,6 +518,7 @@ impl<F: MaybeFence> Mutex<F> {
     }
 
     /// The settings of this lock, with `options` in place of its own.
+    #[inline]
     pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
         let mut settings =
             Settings::new(self.checked_name()?.clone(), options, &self.redsync.engine.defaults)?;

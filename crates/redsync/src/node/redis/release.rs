@@ -67,9 +67,10 @@ impl RedisNode {
         // lease.
         let (mut first, mut repeated_calls) = (None, RepeatedCalls::default());
         while let Reply::Int(unfinished @ UNFINISHED..) = reply {
-            repeated_calls.pause().await;
+            // Boxed, to keep the future small for the usual release.
+            Box::pin(repeated_calls.pause()).await;
             first.get_or_insert(Reply::Int(unfinished - UNFINISHED));
-            let further = self.run(name, script, keys, arguments).await;
+            let further = Box::pin(self.run(name, script, keys, arguments)).await;
             reply = further.map_err(NodeFault::perhaps_applied)?;
         }
         match first.filter(|first| *first != Reply::Int(0)).unwrap_or(reply) {

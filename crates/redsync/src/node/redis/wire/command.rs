@@ -65,7 +65,10 @@ impl Command {
     /// Adds one argument that consists of these parts.
     pub(crate) fn joined(mut self, parts: &[&str]) -> Self {
         self.begin_part(parts.iter().map(|part| part.len()).sum());
-        parts.iter().for_each(|part| self.parts.extend_from_slice(part.as_bytes()));
+        // Most keys have an empty part, and a call of `memcpy` costs more than this test.
+        for part in parts.iter().filter(|part| !part.is_empty()) {
+            self.parts.extend_from_slice(part.as_bytes());
+        }
         self.parts.extend_from_slice(b"\r\n");
         self
     }
@@ -133,17 +136,21 @@ impl<'a> Iterator for Parts<'a> {
 impl ExactSizeIterator for Parts<'_> {}
 
 /// Writes a length or count, as it stands before a text or an array.
+#[inline]
 fn write_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     let digit = |number: usize| b'0' + (number % 10) as u8;
     match number {
         ..10 => bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
         10..100 => bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n']),
-        _ => {
-            bytes.push(kind);
-            bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
-            bytes.extend_from_slice(b"\r\n");
-        }
+        _ => write_long_head(kind, number, bytes),
     }
+}
+
+#[cold]
+fn write_long_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
+    bytes.push(kind);
+    bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
+    bytes.extend_from_slice(b"\r\n");
 }
 
 /// Writes `number` at the end of `digits`.
