@@ -363,3 +363,28 @@ fn cut_off_work_keeps_its_lock_if_its_runtime_closes_next() {
     assert!(left("plain") > LONG / 2 && left("delayed") > LONG / 2);
     assert!(left("closed") > LONG, "`hold_at_least` still holds");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_gets_the_lock_of_cut_off_work_when_the_lock_delay_is_over() {
+    let delay = Duration::from_secs(1);
+    let mutex = Redsync::new(MemoryNode::new()).unwrap().mutex("a").expiry(LONG).lock_delay(delay);
+    let began = tokio::time::Instant::now();
+
+    let (_, next) = tokio::join!(biased; timeout(delay, mutex.run(pending::<()>())), mutex.lock());
+
+    assert_eq!((next.is_ok(), began.elapsed().as_secs()), (true, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_panics_has_ended_and_is_spared_the_lock_delay() {
+    let redsync = Redsync::new(MemoryNode::new()).unwrap();
+    let mutex = redsync.mutex("a").lock_delay(LONG);
+    let work = async {
+        tokio::task::yield_now().await;
+        panic!("the test asked for this");
+    };
+
+    tokio::spawn(async move { mutex.run(work).await }).await.unwrap_err();
+
+    assert!(closed_for(&redsync, "a").await <= Duration::from_millis(1));
+}

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use redsync::{Error, Guard, Mutex, Redsync, Wait};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{Proxy, RedisServer, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -135,4 +135,52 @@ async fn a_new_server_and_a_new_connection_to_it_delay_no_hand_over() {
     holder.unlock().await.unwrap();
 
     drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    let election = async |url| Redsync::connect(url).await.unwrap().election("name").expiry(LONG);
+    let _leader = election(server.url()).await.campaign().await.unwrap();
+    let candidate = election(proxy.url()).await.wait(Duration::from_secs(2));
+    let leads = tokio::spawn(async move { candidate.lead(|_| async {}).await });
+    wait_until("the candidate waits", DEADLINE, || server.waiting("name") == 1);
+
+    proxy.refuse();
+    server.restart();
+    // Until the wait has ended, and `lead` has begun another.
+    sleep(Duration::from_millis(2_100)).await;
+    proxy.pass();
+    wait_until("the server has granted the lock", DEADLINE, || server.command_count("set") > 0);
+
+    assert_waits(&leads).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_beside_the_holder() {
+    let server = RedisServer::start();
+    let pool = Redsync::connect(server.url()).await.unwrap().semaphore("pool", 1).expiry(LONG);
+    let _permit = pool.acquire().await.unwrap();
+    let lines = || server.keys().iter().filter(|key| key.ends_with(":line")).count();
+    let wait_for = |what, has_arrived: &dyn Fn() -> bool| {
+        let pool = pool.clone();
+        let waiter = tokio::spawn(async move { pool.acquire().await });
+        wait_until(what, DEADLINE, has_arrived);
+        waiter
+    };
+    let at_the_slot = wait_for("the door's holder waits for the slot", &|| lines() == 1);
+    let first = wait_for("one waits at the door", &|| server.waiting("pool") == 1);
+    // It skips the attempt at a slot, because others of its client wait at the door.
+    let last = wait_for("two wait at the door", &|| server.waiting("pool") == 2);
+
+    server.kill();
+    at_the_slot.abort();
+    first.abort();
+    server.restart();
+    wait_until("the server has granted the slot", DEADLINE, || {
+        server.keys().iter().any(|key| key.ends_with(":slot:0"))
+    });
+
+    assert_waits(&last).await;
 }

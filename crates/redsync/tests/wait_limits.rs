@@ -168,3 +168,30 @@ async fn a_wait_with_a_whole_first_try_outlasts_a_slow_first_answer() {
         locked.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_wait_gets_a_free_lock_on_a_server_that_has_moved_away() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    let redsync = Redsync::connect(proxy.url()).await.unwrap();
+    proxy.delay(Duration::from_millis(300));
+    for _ in 0..2 {
+        redsync.check_nodes().await.unwrap();
+    }
+
+    drop(redsync.mutex("name").timeout_factor(0.25).wait(Duration::from_millis(50)).lock().await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_slow_reply_does_not_prolong_a_later_wait() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    let mutex = Redsync::connect(proxy.url()).await.unwrap().mutex("name").timeout_factor(0.25);
+    proxy.delay(Duration::from_millis(600));
+    let _guard = mutex.lock().await.unwrap();
+    server.pause();
+
+    let (took, locked) = timed_without_stalls(mutex.wait(Duration::from_millis(100)).lock()).await;
+
+    assert!(locked.is_err() && took < Duration::from_millis(1_500), "{took:?}");
+}

@@ -111,10 +111,11 @@ impl<T> Answers<T> {
         }
         let Self { engine, kind, started, timeout, .. } = self;
         let returned = |index: usize, reply: Returned<T>| {
-            if cfg!(feature = "metrics") {
-                let took = engine.clock.now().saturating_since(*started);
-                events::answered(&*engine.nodes[index], *kind, took, reply.as_ref().err());
+            let took = engine.clock.now().saturating_since(*started);
+            if reply.is_ok() {
+                engine.paces[index].record_reply(took);
             }
+            events::answered(&*engine.nodes[index], *kind, took, reply.as_ref().err());
             Request::Returned(reply)
         };
         // Polls every request, so the first poll sends all of them before any reply is counted.

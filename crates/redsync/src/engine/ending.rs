@@ -34,29 +34,13 @@ pub(crate) enum Work {
     Unknown,
 }
 
-/// Lives as long as the work of a `run`. If it is dropped before [`ended`](Self::ended), the work was cut off.
-pub(crate) struct WorkUnderWay<'a>(Option<&'a TokenState>);
-
-impl<'a> WorkUnderWay<'a> {
-    pub(crate) const fn under(state: &'a TokenState) -> Self {
-        Self(Some(state))
-    }
-
-    pub(crate) fn ended(mut self) {
-        self.0.take().inspect(|state| state.lock().cut_off = None);
-    }
-}
-
-impl Drop for WorkUnderWay<'_> {
-    fn drop(&mut self) {
-        self.0.inspect(|state| {
-            let now = state.engine.clock.now();
-            state.lock().cut_off = Some(now);
-        });
-    }
-}
-
 impl TokenState {
+    /// Records whether the last `run` future was dropped before its work had ended.
+    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
+        let at = is_cut_off.then(|| self.engine.clock.now());
+        self.lock().cut_off = at;
+    }
+
     /// Releases the token in the background, for attempts that failed or were dropped. Never blocks.
     pub(crate) fn abandon(self: &Arc<Self>) {
         self.release_in_background(Work::NotBegun, |_| {});
@@ -81,10 +65,24 @@ impl TokenState {
         let on_outcome = move |released| {
             state.report_release(&lost.map_or(released, Err));
         };
-        match self.begin_minimum_hold(cut_off.map(|at| at + self.lock_delay())) {
-            Some(hold) => hold.run(work, on_outcome),
-            None => self.release_in_background(work, on_outcome),
+        let reopens = cut_off.map(|at| at + self.lock_delay());
+        let Some(hold) = self.begin_minimum_hold(reopens) else {
+            return self.release_in_background(work, on_outcome);
+        };
+        if reopens == Some(hold.until) {
+            self.hand_over_at(hold.until);
         }
+        hold.run(work, on_outcome);
+    }
+
+    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an expiry. Nothing waits
+    /// for this, and it ends with the runtime.
+    fn hand_over_at(self: &Arc<Self>, opens: Instant) {
+        let state = Arc::clone(self);
+        self.engine.tasks.run_uncounted(async move {
+            state.engine.clock.sleep_until(opens).await;
+            state.send_release(state.engine.everyone()).finish().await;
+        });
     }
 
     /// Lets the leases of a lost lock expire instead of releasing them, if the lock has a `lock_delay`.

@@ -103,16 +103,22 @@ impl TokenState {
     ) -> QuorumCall<Released, impl OnReply<Released> + use<>> {
         let pending = self.lock().leases.release(only_known, now);
         self.stop_renewing();
-        let timeout = self.config.timing.timeout;
-        let answers = self.engine.broadcast(RequestKind::Release, pending.iter().copied(), timeout, |node| {
+        let answers = self.send_release(pending.iter().copied());
+        let mut release = Release { state: Arc::clone(self), pending };
+        answers.quorum_call(Operation::Unlock, move |index, returned| release.record_reply(index, returned))
+    }
+
+    pub(super) fn send_release(
+        self: &Arc<Self>,
+        nodes: impl IntoIterator<Item = usize>,
+    ) -> Answers<Released> {
+        self.engine.broadcast(RequestKind::Release, nodes, self.config.timing.timeout, |node| {
             let state = Arc::clone(self);
             async move {
                 let claim = &state.config.claim;
                 node.release(&claim.name, &claim.token, state.config.options().succession).await
             }
-        });
-        let mut release = Release { state: Arc::clone(self), pending };
-        answers.quorum_call(Operation::Unlock, move |index, returned| release.record_reply(index, returned))
+        })
     }
 
     /// Sends the release again while some node may have the token: the node may have been out of reach, or an older request may
@@ -311,7 +317,7 @@ pub(crate) struct MinimumHold {
     state: Arc<TokenState>,
     /// The nodes that may have the lease.
     voters: Vec<usize>,
-    until: Instant,
+    pub(super) until: Instant,
     /// True if a node may apply an older request after the client's last one.
     may_be_overtaken: bool,
 }

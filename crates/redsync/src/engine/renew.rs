@@ -169,6 +169,8 @@ impl TokenState {
         {
             let mut inner = self.lock();
             inner.renewal.expiry = expiry;
+            // After a shutdown, an extension by the program still prolongs its work.
+            inner.renewal.stop_at.take_if(|stop| now < *stop);
             if inner.renewal.in_flight.is_none() {
                 self.plan_renewal(&mut inner, now);
             }

@@ -221,7 +221,6 @@ fn record_reply(
 ) -> Result<(), NodeError> {
     let (acquired, uptime) = returned.inspect_err(|error| state.failed(index, number, error))?;
     let now = state.engine.clock.now();
-    state.engine.paces[index].record_reply(now.saturating_since(state.drawn));
     match acquired {
         Acquired::Granted(fence) => state.granted(index, number, fence, uptime, now),
         Acquired::Taken(holder) => {

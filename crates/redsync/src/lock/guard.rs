@@ -4,9 +4,10 @@
 //! before it holds the lock, so that a cancelled attempt also releases its leases on drop.
 
 use std::fmt;
-use std::future::Future;
-use std::pin::pin;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -14,7 +15,7 @@ use tracing::Instrument;
 
 use crate::clock::until;
 use crate::engine::caller::Caller;
-use crate::engine::ending::{Work, WorkUnderWay};
+use crate::engine::ending::Work;
 use crate::engine::release::MinimumHold;
 use crate::engine::renew::ThreadAtWork;
 use crate::engine::state::TokenState;
@@ -246,10 +247,9 @@ impl<F> Guard<F> {
     /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock ends as after
     /// [work that was cut off](crate::Mutex::run#cancel-safety).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let running = WorkUnderWay::under(&self.state);
-        let output = unless_lost(self.lost(), LostSignal::check, pin!(work)).await;
-        running.ended();
-        output
+        let work = pin!(work);
+        let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
+        noting_cut_off(std::slice::from_ref(self), running).await
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
@@ -450,6 +450,33 @@ impl<F> fmt::Debug for Guard<F> {
             .field("remaining", &self.remaining())
             .finish_non_exhaustive()
     }
+}
+
+/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut off. Work that
+/// panics has ended.
+pub(crate) fn noting_cut_off<'a, F, W: Future>(
+    guards: &'a [Guard<F>],
+    mut running: Pin<&'a mut W>,
+) -> impl Future<Output = W::Output> {
+    struct Pending<'a, F>(&'a [Guard<F>]);
+
+    impl<F> Drop for Pending<'_, F> {
+        fn drop(&mut self) {
+            self.0.iter().for_each(|guard| guard.state.set_cut_off(true));
+        }
+    }
+
+    let mut pending = Pending(&[]);
+    poll_fn(move |context| {
+        let Pending(cut_off) = &mut pending;
+        *cut_off = &[];
+        let polled = running.as_mut().poll(context);
+        match polled {
+            Poll::Pending => *cut_off = guards,
+            Poll::Ready(_) => guards.iter().for_each(|guard| guard.state.set_cut_off(false)),
+        }
+        polled
+    })
 }
 
 /// How long a failed attempt waits for its leases to be released, even if the caller's time is up.

@@ -319,12 +319,16 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
-        self.lock_since(None).await
+        self.lock_with(self.settings()?, None).await
     }
 
-    /// As [`lock`](Self::lock). The limit of the wait counts from `began`, if the caller has waited before.
-    pub(crate) async fn lock_since(&self, began: Option<Instant>) -> Result<Guard<F>, Error> {
-        let settings = self.settings()?;
+    /// As [`lock`](Self::lock), as a part of a longer call that has these `settings`. The limit of the wait counts
+    /// from `began`, if there is such a time.
+    pub(crate) async fn lock_with(
+        &self,
+        settings: Arc<Settings>,
+        began: Option<Instant>,
+    ) -> Result<Guard<F>, Error> {
         let began = began.unwrap_or(self.redsync.engine.begin_call()?);
         let mut acquiring = Acquiring::begin(&self.redsync.engine, &settings.name, began);
         let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));

@@ -4,17 +4,19 @@
 //! steps of a new connection there: the look-up, TCP, TLS and each round trip of the handshake.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// In microseconds: the last round trip, or the slowest step of connecting since then.
+    /// In microseconds: the faster of the last two replies, so that one slow reply changes nothing. While the
+    /// node connects, the slowest step.
     round_trip: AtomicU64,
-    has_replied: AtomicBool,
+    /// In microseconds, and at least 1. Zero before the first reply.
+    last_reply: AtomicU64,
     last_step: Mutex<Option<Instant>>,
 }
 
@@ -49,14 +51,14 @@ impl Pace {
         Ok(answer)
     }
 
-    /// Records a reply to a request for a lock.
     pub(crate) fn record_reply(&self, took: Duration) {
-        self.round_trip.store(took.as_micros() as u64, Relaxed);
-        self.has_replied.store(true, Relaxed);
+        let took = (took.as_micros() as u64).max(1);
+        let previous = self.last_reply.swap(took, Relaxed);
+        self.round_trip.store(if previous == 0 { took } else { took.min(previous) }, Relaxed);
     }
 
     pub(crate) fn has_replied(&self) -> bool {
-        self.has_replied.load(Relaxed)
+        self.last_reply.load(Relaxed) > 0
     }
 
     /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero if it has

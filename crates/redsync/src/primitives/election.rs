@@ -179,13 +179,15 @@ impl Election {
 
     /// Campaigns until this candidate leads. Retries after an outage, and returns any other error.
     pub(crate) async fn campaign_through_outages(&self) -> Result<Leadership, Error> {
+        // All tries share the settings, and with them the memory of a leader from before a server's restart.
+        let settings = self.mutex.settings()?;
         loop {
-            match self.campaign().await {
+            match self.mutex.lock_with(Arc::clone(&settings), None).await {
                 Err(error) if is_outage(&error) => {
                     let clock = &self.mutex.redsync.engine.clock;
                     clock.sleep_until(clock.now() + Self::RETRY_DELAY).await;
                 }
-                ended => return ended,
+                ended => return ended.map(|guard| Leadership { guard, stop: Stop::default() }),
             }
         }
     }

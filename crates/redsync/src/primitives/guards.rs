@@ -12,13 +12,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
-use crate::engine::ending::WorkUnderWay;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::lock::blocking_work::on_thread;
 use crate::lock::fenced::{MaybeFence, Sealed};
-use crate::lock::guard::Guard;
+use crate::lock::guard::{Guard, noting_cut_off};
 use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, unless_lost};
 use crate::lock::release_request::ReleaseRequest;
@@ -113,10 +112,8 @@ impl<F> Guards<F> {
     ///
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let running: Vec<_> = self.iter().map(|guard| WorkUnderWay::under(&guard.state)).collect();
-        let output = unless_lost(self.lost(), LostSignals::check, pin!(work)).await;
-        running.into_iter().for_each(WorkUnderWay::ended);
-        output
+        let work = pin!(work);
+        noting_cut_off(&self.guards, pin!(unless_lost(self.lost(), LostSignals::check, work))).await
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {

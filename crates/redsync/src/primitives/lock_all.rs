@@ -165,8 +165,10 @@ impl OrderedAcquisition {
         let call = MultiLockCall::begin(&first.redsync.waiters, locks.caller, &mut options)?;
         let settings: Result<Vec<_>, _> =
             locks.mutexes.iter().map(|mutex| mutex.checked(options.clone())).collect();
-        let wanted = settings?.into_iter().map(|mut settings| {
-            settings.is_fenced = F::IS_FENCED;
+        let settings = settings?;
+        let witness = settings[0].witness.clone();
+        let wanted = settings.into_iter().map(|mut settings| {
+            (settings.is_fenced, settings.witness) = (F::IS_FENCED, witness.clone());
             let acquiring = Acquiring::begin(&call.engine, &settings.name, call.began);
             Wanted { settings: Arc::new(settings), acquiring }
         });

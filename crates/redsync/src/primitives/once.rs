@@ -171,7 +171,7 @@ impl Once {
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
         let began = self.mutex.redsync.engine.clock.now();
         let Some(JobCall { arrival, came_in, .. }) = self.call().await? else { return Ok(None) };
-        let guard = self.lock().lock_since(Some(began)).await?;
+        let guard = self.mutex.lock_with(self.lock().settings()?, Some(began)).await?;
         // A caller that waits out the nodes' doubt may end a second after its limit.
         let limit = Some(self.mutex.options.wait.first_try(began)).filter(|_| !arrival.has_waited_out_doubt);
         self.turn(guard, came_in, arrival, limit.unwrap_or(TryLimit::None)).await

@@ -62,6 +62,11 @@ impl TaskTracker {
         }
     }
 
+    /// As [`run`](Self::run), for a task that a shutdown need not wait for.
+    pub(crate) fn run_uncounted(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime().inspect(|runtime| drop(runtime.spawn(task)));
+    }
+
     /// Runs `task` after [`BATCH_DELAY`], in a batch with others of its runtime. Under load, this saves
     /// spawning a task for each reply that arrives just after the majority's.
     pub(crate) fn run_soon(&self, clock: &Arc<dyn Clock>, task: impl Future<Output = ()> + Send + 'static) {

@@ -76,6 +76,7 @@ impl PermitAcquisition {
         };
         let mut door = mutex.checked(door)?;
         (door.is_fenced, door.outage) = (false, slot.expiry());
+        door.witness.clone_from(&slot.witness);
         let capacity = CapacityLease::of(&slot, slots)?;
         slot.companion = Some(capacity.claim());
         // Fails if the semaphore's name is too long to derive the names of its slots.
