@@ -78,3 +78,19 @@ async fn settle() {
         yield_now().await;
     }
 }
+
+#[tokio::test]
+async fn a_guard_is_at_risk_after_its_last_renewal_under_a_maximum_hold() {
+    let clock = DrivenClock::new();
+    let redsync = Redsync::builder().clock(clock.clone()).nodes(MemoryNode::with_clock(clock.clone()));
+    let guard = redsync.build().unwrap().mutex("report").max_hold(12 * SECOND).lock().await.unwrap();
+    let at_risk = tokio::spawn(guard.at_risk());
+
+    while !at_risk.is_finished() {
+        clock.advance(SECOND / 10);
+        settle().await;
+    }
+
+    let left = guard.remaining();
+    assert!(3 * SECOND < left && left <= 4 * SECOND, "{left:?} were left");
+}

@@ -475,8 +475,8 @@ impl Drop for Renewal {
             (was_failing, inner.renewal.is_failing)
         };
         state.engine.renewer.reschedule(state);
-        if is_failing {
-            // The guard may be at risk.
+        // It has failed, or was the last one under `max_hold`.
+        if state.at_risk_from().is_some() {
             state.wake_loss_waiters();
         }
         // The end of a guard that was released or lost meanwhile is reported elsewhere.
