@@ -111,6 +111,13 @@ def no_work_begins_without_the_lock(site: Site) -> None:
     assert site.log() == []
 
 
+def no_work_begins_without_nodes(site: Site) -> None:
+    del site.env["REDSYNC_NODES"]
+    site.env |= {"REDSYNC_NODES_FILE": "none", "XDG_STATE_HOME": str(site.path)}
+    assert "has found no nodes" in errors_at_end(site.start())
+    assert site.log() == []
+
+
 def errors_at_end(worker: subprocess.Popen[str]) -> str:
     """Wait for the worker and for its redsync, which has the same stderr."""
     return worker.communicate(timeout=DEADLINE_SECONDS)[1]
@@ -131,6 +138,7 @@ def check(language: str) -> None:
         the_work_stops_in_time_if_redsync_is_killed,
         the_work_stops_if_the_lock_is_lost,
         no_work_begins_without_the_lock,
+        no_work_begins_without_nodes,
     ):
         verdict = "FAILED"
         try:

@@ -1,9 +1,11 @@
 //! The jobs that run once.
 
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
 
 use crate::instance::Instance;
@@ -43,6 +45,48 @@ fn two_pods_of_the_cron_job_make_one_report() {
     assert!(outputs.iter().all(|output| output.status.success()), "{outputs:?}");
     assert_eq!(outputs.map(|output| output.stdout).concat(), b"makes the report\n");
     assert!(redis.keys().iter().any(|key| key.contains("report:done")));
+}
+
+#[test]
+fn the_leader_and_the_standby_of_the_deployment_pass_their_probes() {
+    let redis = RedisServer::start();
+    let lists: Vec<Vec<&str>> = include_str!("../deployment.yaml").lines().filter_map(flow_list).collect();
+    let [command, args, ready, alive] = &lists[..] else { panic!("{lists:?}") };
+    let in_pod = |pod: &str, words: &[&str]| {
+        let mut command = Command::new("env");
+        let path = format!("{}:/usr/bin:/bin", Path::new(SCHEDULER).parent().unwrap().display());
+        command.env_clear().env("PATH", path).env("POD", pod).env("REDSYNC_NODES", redis.url());
+        command.args(words.iter().map(|word| word.replace("$(POD)", pod)));
+        command.env("HOME", redis.dir()).current_dir(redis.dir());
+        command
+    };
+    let passes = |pod, probe: &[&str]| in_pod(pod, probe).output().unwrap().status.success();
+    let start = |pod| {
+        assert!(!passes(pod, ready));
+        let instance = Instance::start(&mut in_pod(pod, &[&command[..], args].concat()));
+        wait_until("the pod is ready", Duration::from_secs(60), || passes(pod, ready));
+        instance
+    };
+    let (leader, standby) = (start("pod-1"), start("pod-2"));
+
+    assert_eq!([passes("pod-1", alive), passes("pod-2", alive)], [false, true], "the program is unhealthy");
+    fs::write(redis.dir().join("healthy"), "").unwrap();
+    assert!(passes("pod-1", alive));
+    fs::remove_file(redis.dir().join("healthy")).unwrap();
+
+    leader.signal(Signal::TERM);
+    wait_until("the standby leads", Duration::from_secs(60), || !passes("pod-2", alive));
+    assert!(passes("pod-2", ready));
+    redis.pause();
+    assert!(passes("pod-2", alive), "an outage restarts no pod");
+    redis.resume();
+    standby.signal(Signal::TERM);
+}
+
+/// The quoted words of a line such as `command: ["sh", "-c", 'TEXT']`.
+fn flow_list(line: &str) -> Option<Vec<&str>> {
+    let words = line.split_once(": [")?.1.strip_suffix(']')?.split(", ");
+    Some(words.map(|word| &word[1..word.len() - 1]).collect())
 }
 
 const SCHEDULER: &str = env!("CARGO_BIN_EXE_scheduler");

@@ -8,7 +8,6 @@ use std::io::{self, IsTerminal};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use redsync::inspect::{Inspection, LockState};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
@@ -25,6 +24,7 @@ use crate::show::fence;
 use crate::show::holder;
 use crate::show::queue::{Position, Queue};
 use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
+use crate::show::status_line::StatusLine;
 use crate::show::time::now_in_millis;
 use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
@@ -453,17 +453,19 @@ impl<'a> Waiting<'a> {
     async fn show(&self, quiet: Duration) -> Infallible {
         let began = Instant::now();
         sleep(quiet).await;
-        let mut spinner: Option<ProgressBar> = None;
-        loop {
-            let (name, inspection) = self.inspect().await;
-            let why =
-                inspection.map_or_else(|error| error.to_string(), |inspection| self.obstacle(&inspection));
-            let so_far = began.elapsed().as_secs();
-            // Created late, because a warning about a node would otherwise end up in the spinner's line.
-            let spinner = spinner.get_or_insert_with(spinner_on_stderr);
-            let name = names::shown(name);
-            spinner.set_message(one_line(&format!("waiting for {name} ({so_far} s): {why}")));
-            sleep(INSPECT_INTERVAL).await;
+        let line = StatusLine::default();
+        let updating = async {
+            loop {
+                let (name, inspection) = self.inspect().await;
+                let why = inspection.map_or_else(|error| error.to_string(), |found| self.obstacle(&found));
+                let (name, so_far) = (names::shown(name), began.elapsed().as_secs());
+                line.set(one_line(&format!("waiting for {name} ({so_far} s): {why}")));
+                sleep(INSPECT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            never = updating => never,
+            never = line.spin() => never,
         }
     }
 
@@ -523,15 +525,6 @@ const fn next_log_line(waited: Duration) -> Duration {
     }
 }
 
-fn spinner_on_stderr() -> ProgressBar {
-    let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg}") {
-        spinner.set_style(style);
-    }
-    spinner.enable_steady_tick(TICK);
-    spinner
-}
-
 /// How many tokens a call remembers. It draws at most a few new ones each second.
 const MAX_TOKENS: usize = 1_000;
 
@@ -543,7 +536,6 @@ const NOTICEABLE_WAIT: Duration = Duration::from_secs(1);
 /// A wait of this length is worth a log line.
 const LOG_DELAY: Duration = Duration::from_secs(5);
 const INSPECT_INTERVAL: Duration = Duration::from_secs(1);
-const TICK: Duration = Duration::from_millis(120);
 
 #[cfg(test)]
 mod tests {

@@ -7,55 +7,72 @@ use std::future::pending;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::cli::{self, Cli, Command, HoldArgs};
+use futures_util::FutureExt;
+
+use crate::cli::{self, Cli, Command};
 use crate::commands::{
     ask, completions, doctor, force_unlock, hold, lead, leader, lease, ls, man, once, run, status,
 };
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
-use crate::process::signals::Signals;
+use crate::process::signals::{self, OnReload, Signals};
 use crate::process::watchdog;
 use crate::report::{Failure, Report};
-use crate::store::{last_store, nodes};
-use crate::sys;
+use crate::store::nodes::{self, Fleet, Nodes};
+use crate::store::settings::Settings;
+use crate::store::{last_store, password_files};
 use crate::text::names;
+use crate::{log, sys};
 
 pub(crate) fn main() -> ExitCode {
     sys::become_command_if_asked();
     if let Some(watchdog) = watchdog::InternalProcess::from_arguments() {
         return watchdog.begin().into();
     }
-    let exit = match cli::parse(nodes::for_command) {
+    let mut cli = cli::parse(nodes::for_command);
+    let exit = match &mut cli {
         Ok(cli) => {
             let report = cli.global.report();
-            execute(&cli, &report).unwrap_or_else(|failure| {
-                let is_read_only = matches!(
-                    cli.command,
-                    Command::Status(_)
-                        | Command::Ls(_)
-                        | Command::Leader(_)
-                        | Command::Doctor
-                        | Command::Man
-                        | Command::Completions { .. }
-                );
-                // A closed pipe, as in `redsync ls | head`, needs no message.
-                let exit = match is_read_only && failure.is_broken_pipe() {
-                    true => failure.exit,
-                    false => report.failure(&failure),
-                };
-                let code_is_answer = match &cli.command {
-                    Command::Status(args) => args.exit_code,
-                    command => matches!(command, Command::Leader(_) | Command::Doctor),
-                };
-                if code_is_answer { exit.without_code_1() } else { exit }
-            })
+            execute(cli, &report).unwrap_or_else(|failure| explain(&failure, &cli.command, &report))
         }
-        Err(error) => cli::explain(&error),
+        Err(error) => cli::explain(error),
     };
+    let is_hold = cli.as_ref().is_ok_and(|cli| matches!(cli.command, Command::Hold(_)));
+    let takes_lock = cli.is_ok_and(|mut cli| cli.command.acquire().is_some());
+    match exit {
+        // The exit tells the program to stop its work.
+        Exit::Lost if is_hold => log::flush_unless_full(Duration::ZERO),
+        // The caller may read stderr only after the exit, or never.
+        _ if takes_lock && !exit.is_error() => log::flush_unless_full(LOG_PATIENCE),
+        _ => log::flush(),
+    }
+    if exit == Exit::CtrlC {
+        signals::die_by_interrupt();
+    }
     exit.into()
 }
 
-fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
+/// Prints why `command` has failed, and returns the exit code.
+fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
+    let is_read_only = matches!(
+        command,
+        Command::Status(_)
+            | Command::Ls(_)
+            | Command::Leader(_)
+            | Command::Doctor
+            | Command::Man
+            | Command::Completions { .. }
+    );
+    // A closed pipe, as in `redsync ls | head`, needs no message.
+    let exit = if is_read_only && failure.is_broken_pipe() { failure.exit } else { report.failure(failure) };
+    let code_is_answer = match command {
+        Command::Status(args) => args.exit_code,
+        command => matches!(command, Command::Leader(_) | Command::Doctor),
+    };
+    if code_is_answer { exit.without_code_1() } else { exit }
+}
+
+fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
     match &cli.command {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
@@ -64,7 +81,7 @@ fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
             has_room_for_files()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
-            let outcome = runtime.block_on(execute_with_nodes(command, cli, report));
+            let outcome = runtime.block_on(execute_with_nodes(cli, report));
             // Does not wait for the replies of a hung node.
             runtime.shutdown_background();
             outcome
@@ -92,102 +109,124 @@ fn has_room_for_files() -> Result<(), Failure> {
     Ok(())
 }
 
-async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Result<Exit, Failure> {
-    if matches!(command, Command::Doctor) {
+async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
+    if matches!(cli.command, Command::Doctor) {
         return doctor::doctor(&cli.global, report).await;
     }
-    // Before the first request to a node: from here on, no signal ends this process while it holds a lock.
-    let mut signals = match command {
-        Command::Run(_) | Command::Lead(_) | Command::Once(_) | Command::Hold(_) | Command::Lock(_) => {
-            Some(Signals::listen()?)
-        }
-        _ => None,
-    };
-    let owner = match command {
-        Command::Run(run) => run.acquire.owner.as_deref(),
-        Command::Lead(lead) => lead.run.acquire.owner.as_deref(),
-        Command::Once(once) => once.run.acquire.owner.as_deref(),
-        Command::Hold(HoldArgs { lock, .. }) | Command::Lock(lock) => lock.acquire.owner.as_deref(),
-        _ => None,
-    };
-    names::warn_of_unusual(&command.names(), report);
-    let among_machines = match command {
-        Command::Once(once) => Some(once.run.name.as_str()),
-        Command::Lead(lead) => Some(lead.run.name.as_str()),
-        _ => None,
-    };
-    let opened = nodes::open(&cli.global, owner, among_machines, report);
-    let fleet = match &mut signals {
-        Some(signals) => signals.or_signal(opened).await?,
-        None => opened.await?,
-    };
-    // Only commands that take a lock listen for signals.
-    if signals.is_some() {
-        last_store::remember(&command.names(), &fleet, fleet.is_named(&cli.global), report);
+    if cli.command.acquire().is_none() {
+        let fleet = open(cli, report).await?;
+        let outcome = manage(&fleet, cli, report).await;
+        return finish(&fleet, &cli.command, outcome).await;
     }
+    // Before the first request to a node: from here on, no signal ends this process while it holds a lock.
+    let mut signals = Signals::listen(match &cli.command {
+        command if command.run().is_some_and(|run| run.signal_command_only) => OnReload::Ignore,
+        Command::Lead(_) => OnReload::EndAndSay,
+        _ => OnReload::End,
+    })?;
+    let outcome = async {
+        let fleet = signals.or_signal(open(cli, report)).await?;
+        let outcome = take_lock(&fleet, &cli.command, &mut signals, report).await;
+        finish(&fleet, &cli.command, outcome).await
+    };
+    match outcome.await {
+        Ok(exit) => Ok(signals.blame_ctrl_c(exit)),
+        Err(mut failure) => {
+            failure.exit = signals.blame_ctrl_c(failure.exit);
+            Err(failure)
+        }
+    }
+}
+
+/// Opens the nodes. The time that this waits for password files is taken from `--wait`.
+async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
+    names::warn_of_unusual(&command.names(), report);
+    let nodes = nodes::nodes(global)?;
+    let settings = Settings::of(global, &nodes, report)?;
+    let is_lead = matches!(command, Command::Lead(_));
+    if let (Nodes::Urls(urls, _), Some(args)) = (&nodes, command.acquire())
+        && (is_lead || args.wait.is_some())
+        && !args.gives_up_at_once()
+    {
+        let waited = password_files::wait(urls, args.wait, report).await;
+        args.wait = args.wait.map(|wait| wait.saturating_sub(waited));
+    }
+    let owner = command.acquire().and_then(|args| args.owner.clone());
+    let among_machines = command.run().filter(|_| !matches!(command, Command::Run(_))).map(|run| &*run.name);
+    let fleet = nodes::open(nodes, &settings, owner.as_deref(), among_machines, report).await?;
+    if command.acquire().is_some() {
+        last_store::remember(
+            &command.names(),
+            &fleet,
+            fleet.is_named(global),
+            settings.prefix.is_some(),
+            report,
+        );
+    }
+    Ok(fleet)
+}
+
+/// Runs a subcommand that takes a lock.
+async fn take_lock(
+    fleet: &Fleet,
+    command: &Command,
+    signals: &mut Signals,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let reaper = Reaper::new();
     let working = async {
-        match (command, &mut signals) {
-            (Command::Run(args), Some(signals)) => run::run(&fleet, args, &reaper, signals, report).await,
-            (Command::Lead(args), Some(signals)) => lead::lead(&fleet, args, &reaper, signals, report).await,
-            (Command::Leader(args), _) => leader::leader(&fleet, args, report).await,
-            (Command::Once(args), Some(signals)) => once::once(&fleet, args, &reaper, signals, report).await,
-            (Command::Lock(args), Some(signals)) => lease::lock(&fleet, args, signals, report).await,
-            (Command::Hold(args), Some(signals)) => hold::hold(&fleet, args, signals, report).await,
-            (Command::Extend(args), _) => lease::extend(&fleet, &cli.global, args, report).await,
-            (Command::Unlock(args), _) if args.force => force_unlock::unlock(&fleet, args, report).await,
-            (Command::Unlock(args), _) => lease::unlock(&fleet, &cli.global, args, report).await,
-            (Command::Ask(args), _) => ask::ask(&fleet, args, report).await,
-            (Command::Status(args), _) => status::status(&fleet, args, report).await,
-            (Command::Ls(args), _) => ls::ls(&fleet, args, report).await,
-            // `run`, `lead`, `once`, `hold` and `lock` always have signals. The others have returned above.
-            (
-                Command::Run(_)
-                | Command::Lead(_)
-                | Command::Once(_)
-                | Command::Hold(_)
-                | Command::Lock(_)
-                | Command::Doctor
-                | Command::Completions { .. }
-                | Command::Man,
-                _,
-            ) => Ok(Exit::Success),
+        match command {
+            Command::Run(args) => run::run(fleet, args, &reaper, signals, report).await,
+            Command::Lead(args) => lead::lead(fleet, args, &reaper, signals, report).await,
+            Command::Once(args) => once::once(fleet, args, &reaper, signals, report).await,
+            Command::Lock(args) => lease::lock(fleet, args, signals, report).await,
+            Command::Hold(args) => hold::hold(fleet, args, signals, report).await,
+            _ => Ok(Exit::Success),
         }
     };
-    let health_warnings = async {
-        if matches!(
-            command,
-            Command::Run(_)
-                | Command::Lead(_)
-                | Command::Once(_)
-                | Command::Hold(_)
-                | Command::Lock(_)
-                | Command::Status(_)
-                | Command::Ls(_)
-        ) {
-            fleet.report_health_warnings(report).await;
-        }
-        pending::<Infallible>().await
-    };
-    let outcome = tokio::select! {
-        // In this order: health warnings come before the result, and the command does not wait for them.
+    let exit = tokio::select! {
         biased;
-        never = health_warnings => match never {},
-        outcome = working => outcome,
+        outcome = with_health_warnings(working, fleet, report) => outcome?,
         // After `working`, which reaps the command itself.
         never = reaper.reap() => match never {},
     };
-    if let (Command::Once(once), Ok(_), Some(signals)) = (command, &outcome, &mut signals) {
+    if let Command::Once(once) = command {
         // Waits until the record of the run is on all nodes. On a bare majority, the loss of one node would let the job run
         // again.
-        let reached = async {
-            fleet.wait_for_slow_nodes(&once.run.name, once.every).await;
-            Ok(())
-        };
-        let _ = signals.or_signal(reached).await;
+        let _ = signals.or_signal(fleet.wait_for_slow_nodes(&once.run.name, once.every).map(Ok)).await;
     }
-    // The background tasks of the runtime release leases, also those of a cancelled attempt. They need time
-    // before the runtime ends. A failed `unlock` has released nothing, so there is nothing to wait for.
+    Ok(exit)
+}
+
+/// Runs a subcommand that looks at locks, or changes one that it has not taken.
+async fn manage(fleet: &Fleet, Cli { command, global }: &Cli, report: &Report) -> Result<Exit, Failure> {
+    match command {
+        Command::Leader(args) => leader::leader(fleet, args, report).await,
+        Command::Extend(args) => lease::extend(fleet, global, args, report).await,
+        Command::Unlock(args) if args.force => force_unlock::unlock(fleet, args, report).await,
+        Command::Unlock(args) => lease::unlock(fleet, global, args, report).await,
+        Command::Ask(args) => ask::ask(fleet, args, report).await,
+        Command::Status(args) => {
+            with_health_warnings(status::status(fleet, args, report), fleet, report).await
+        }
+        Command::Ls(args) => with_health_warnings(ls::ls(fleet, args, report), fleet, report).await,
+        _ => Ok(Exit::Success),
+    }
+}
+
+/// Warns of unfit nodes beside `work`, which does not wait for that.
+async fn with_health_warnings<T>(work: impl Future<Output = T>, fleet: &Fleet, report: &Report) -> T {
+    tokio::select! {
+        // First, so that the warnings come before the result.
+        biased;
+        never = fleet.report_health_warnings(report).then(|()| pending::<Infallible>()) => match never {},
+        outcome = work => outcome,
+    }
+}
+
+/// Gives the background tasks time to release leases, also those of a cancelled attempt.
+async fn finish(fleet: &Fleet, command: &Command, outcome: Result<Exit, Failure>) -> Result<Exit, Failure> {
+    // A failed `unlock` has released nothing, so there is nothing to wait for.
     if !matches!((command, &outcome), (Command::Unlock(_), Err(_))) {
         let within = match &outcome {
             Err(failure) if matches!(failure.exit, Exit::Signal(_)) && !fleet.is_local() => {
@@ -199,6 +238,9 @@ async fn execute_with_nodes(command: &Command, cli: &Cli, report: &Report) -> Re
     }
     outcome.map_err(|failure| fleet.advise(failure))
 }
+
+/// How long warnings may delay the exit. The manual states this value.
+const LOG_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The file descriptors that the runtime, the local store and the start of a command need. Each node needs one more, and
 /// reports its own failure.

@@ -43,7 +43,10 @@ pub(crate) const CODES: &[(&str, &str)] = &[
     ),
     ("126", "redsync found the command but cannot execute it."),
     ("127", "redsync did not find the command."),
-    ("128+S", "Signal S ended the command, or arrived while redsync waited."),
+    (
+        "128+S",
+        "Signal S ended the command, or arrived while redsync waited. After Ctrl-C, redsync dies by SIGINT.",
+    ),
     (
         "1",
         "Any other failure, such as `unlock` after the lease has expired. For `status --exit-code`: the lock is free. For \
@@ -75,6 +78,8 @@ pub(crate) enum Exit {
     NotFound,
     /// This signal arrived while redsync waited.
     Signal(Signal),
+    /// Ctrl-C ended the wait or the command. redsync dies by SIGINT.
+    CtrlC,
     /// The status of the command.
     Command(ExitStatus),
 }
@@ -110,6 +115,20 @@ impl Exit {
         if self == Self::Failure { Self::System } else { self }
     }
 
+    /// The signal that ended the wait or the command.
+    pub(crate) fn signal(self) -> Option<Signal> {
+        match self {
+            Self::Signal(signal) => Some(signal),
+            Self::Command(status) => Signal::from_named_raw(status.signal()?),
+            _ => None,
+        }
+    }
+
+    /// True if a line on stderr explains this exit.
+    pub(crate) const fn is_error(self) -> bool {
+        !matches!(self, Self::Success | Self::Signal(_) | Self::CtrlC | Self::Command(_))
+    }
+
     fn code(self) -> i32 {
         match self {
             Self::Success => 0,
@@ -125,6 +144,7 @@ impl Exit {
             Self::WrongNodes => 78,
             Self::NotExecutable => 126,
             Self::NotFound => 127,
+            Self::CtrlC => 128 + Signal::INT.as_raw(),
             Self::Signal(signal) => 128 + signal.as_raw(),
             Self::Command(status) => match (status.code(), status.signal()) {
                 (Some(code), _) => code,

@@ -129,8 +129,9 @@ pub(crate) const ENVIRONMENT: Table = &[
 pub(crate) const FILES: Table = &[
     (
         "/etc/redsync/nodes",
-        "The nodes, unless --node, --machine or their variables name a store: one URL on each line. A # at the start or after a \
-         blank begins a comment. If the file is unreadable or names no node, redsync exits with 64. With passwords, use mode 0640.",
+        "The nodes, unless --node, --machine or their variables name a store: one URL on each line. Other lines may set \
+         REDSYNC_PREFIX, REDSYNC_RESTART_GUARD, REDSYNC_MAX_EXPIRY and REDSYNC_CONFIRM_GRANTS for these nodes, as NAME=VALUE. \
+         A # at the start or after a blank begins a comment. If the file is unreadable or names no node, redsync exits with 64. With passwords, use mode 0640.",
     ),
     (
         "$XDG_STATE_HOME/redsync/locks.db",

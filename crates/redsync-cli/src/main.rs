@@ -2,8 +2,8 @@
 //!
 //! `cli` parses the command line, `store` opens the nodes, and `dispatch` calls the subcommand, which has a file in
 //! `commands`. `acquire` takes the lock, and `process` runs the user's program under it; comments call that program *the
-//! command*. `report` writes all output, and `exit` has the exit codes. `sys` has what differs between Linux and other kinds
-//! of Unix.
+//! command*. `report` words all output, `log` writes stderr, and `exit` has the exit codes. `sys` has what differs between
+//! Linux and other kinds of Unix.
 
 #[cfg(unix)]
 mod acquire;
@@ -19,6 +19,8 @@ mod exit;
 mod fuzz;
 #[cfg(unix)]
 mod help;
+#[cfg(unix)]
+mod log;
 #[cfg(unix)]
 mod nesting;
 #[cfg(unix)]

@@ -9,6 +9,7 @@ use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
+use crate::log;
 use crate::text::messages::{cause_and_remedy, shortened};
 
 /// The format and the amount of output.
@@ -271,10 +272,8 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     })
 }
 
-/// Writes a line to stderr. Ignores errors, because there is no other place to report them.
 fn write_line(line: &impl Display) {
-    let line = format!("{line}\n");
-    let _ = io::stderr().lock().write_all(line.as_bytes());
+    log::write(format!("{line}\n"));
 }
 
 /// A node's error as JSON.

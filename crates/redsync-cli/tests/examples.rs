@@ -92,7 +92,7 @@ fn the_lock_example_fails_if_its_lease_expires_too_early() {
     let outcome =
         site.run(&example.text.replace("--expiry 1h", "--expiry 1500ms").replace("./deploy", "sleep 2"));
     assert_eq!(outcome.code, Some(1), "{outcome}");
-    assert!(outcome.stderr.contains("its lease has ended"), "{outcome}");
+    assert!(outcome.stderr.contains("it has expired"), "{outcome}");
 }
 
 #[test]

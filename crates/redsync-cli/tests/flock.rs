@@ -50,3 +50,30 @@ fn a_name_may_begin_with_a_hyphen_after_two() {
     // Here the name is missing.
     assert_eq!(machine.redsync(["run", "--", "echo", "true"]).code, Some(64));
 }
+
+#[test]
+fn an_option_that_redsync_lacks_names_its_counterpart() {
+    let machine = Machine::new();
+    for (options, advice) in [
+        ("-o --close -no", "never inherits the lock"),
+        ("-F --no-fork", "to renew the lock"),
+        ("-u --unlock", "`redsync unlock LEASE`"),
+        ("--fcntl --start --length", "no part of a file"),
+        ("-V --version", "`redsync --version`"),
+        ("--ttl --ttl=5s", "--expiry DUR"),
+    ] {
+        for option in options.split(' ') {
+            let outcome = machine.redsync(["run", option, "job", "true"]);
+            assert!(outcome.code == Some(64) && outcome.stderr.contains(advice), "{option}: {outcome}");
+        }
+    }
+}
+
+#[test]
+fn a_redirection_of_bash_gets_a_warning_under_dash_and_with_quiet_only_once() {
+    let machine = Machine::new();
+    let warns = |words: &[&str]| machine.redsync([&["run"], words].concat()).stderr.contains("`&>`");
+    let quiet = ["-q", "job", "dash", "-c", "true &>/dev/null"];
+    assert_eq!([warns(&quiet), warns(&quiet), warns(&quiet[1..])], [true, false, true]);
+    assert!(!warns(&["job", "bash", "-c", "true &>/dev/null"]) && !warns(&["job", "-c", "echo '&>'"]));
+}

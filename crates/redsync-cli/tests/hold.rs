@@ -23,6 +23,17 @@ fn only_the_end_of_stdin_releases_the_lock() {
 }
 
 #[test]
+fn the_first_event_says_where_the_lock_is() {
+    let server = RedisServer::start();
+    for (machine, scope) in [(Machine::new(), "user"), (Machine::with_nodes([&server]), "nodes")] {
+        let (holder, _stdin) = start(&machine, "1h");
+        let held = event(&holder, "held");
+        assert_eq!((&held["scope"], &held["prefix"]), (&scope.into(), &"".into()));
+        assert_eq!(held["nodes"][0] == server.url(), scope == "nodes", "{held}");
+    }
+}
+
+#[test]
 fn the_line_release_releases_although_stdin_stays_open() {
     for line in ["release\n", "working\n release\r\n"] {
         let machine = Machine::new();

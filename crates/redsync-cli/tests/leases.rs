@@ -91,19 +91,19 @@ fn a_lock_without_an_extension_expires() {
     for command in ["extend", "unlock"] {
         let late = machine.redsync([command, &lease]);
         assert_eq!(late.code, Some(1), "{late}");
-        assert!(late.stderr.contains("its lease has ended"), "{late}");
+        assert!(late.stderr.contains("it has expired"), "{late}");
     }
 }
 
 #[test]
-fn a_second_unlock_reports_that_the_lease_has_ended() {
+fn a_second_unlock_reports_that_the_lease_is_not_there() {
     let machine = Machine::new();
     let lease = machine.lock("backup");
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
     let again = machine.redsync(["unlock", "--quiet", &lease]);
     assert_eq!(again.code, Some(1), "{again}");
     assert!(
-        again.stderr.starts_with("redsync: cannot release lock \"backup\": its lease has ended"),
+        again.stderr.starts_with("redsync: cannot release lock \"backup\": its lease is not there"),
         "{again}"
     );
 }

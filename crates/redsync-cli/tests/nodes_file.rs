@@ -42,6 +42,14 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
         ("\n'redis://:hunter2@127.0.0.1:1", "", "nodes: line 2: a quote"),
         ("redis://:hunter2@127.0.0.1:port", "", "nodes: line 1: "),
         ("hunter2", "", "nodes: line 1: "),
+        ("REDSYNC_PREFIX=a:", "", "nodes: it names no node"),
+        ("prefix=hunter2", "", "write REDSYNC_PREFIX=VALUE"),
+        ("--max-expiry 30s", "", "write REDSYNC_MAX_EXPIRY=VALUE"),
+        ("REDSYNC_PREFIX='hunter2 #b'", "", "an open quote"),
+        ("REDSYNC_PREFIX=a redis://:hunter2@127.0.0.1:1", "", "has a blank"),
+        ("REDSYNC_PREFIX=a\nREDSYNC_PREFIX=b", "", "line 2: an earlier line"),
+        ("REDSYNC_PASSWORD=hunter2", "", "line 1: it is no setting"),
+        ("REDSYNC_RESTART_GUARD=hunter2", "", "it must be on or off"),
         ("", "rm nodes;", "cannot read the nodes in nodes"),
         ("", "rm nodes; mkdir nodes;", "cannot read the nodes in nodes"),
         ("", unreadable, "add this user to the file's group"),
@@ -120,6 +128,68 @@ fn once_and_lead_without_nodes_say_so_each_time() {
             );
         }
     }
+}
+
+#[test]
+fn the_settings_of_the_file_apply_to_its_nodes_as_people_write_them() {
+    let server = RedisServer::start();
+    for line in [
+        "REDSYNC_PREFIX=prod:",
+        "export REDSYNC_PREFIX='prod:' # ours",
+        "\u{feff} REDSYNC_PREFIX = “prod:”\r",
+    ] {
+        server.flushall();
+        let file = format!("{line}\n{}\nREDSYNC_MAX_EXPIRY=30s\nREDSYNC_CONFIRM_GRANTS=on\n", server.url());
+        let outcome = with_file(
+            file,
+            "$redsync lock -v job && $redsync doctor; $redsync lock --restart-guard on --expiry 1m other",
+        );
+        assert!(server.pttl("prod:job") > 0, "{line}: {outcome}");
+        let shown = "settings: REDSYNC_PREFIX=\"prod:\", REDSYNC_RESTART_GUARD=off, REDSYNC_MAX_EXPIRY=30s, \
+                     REDSYNC_CONFIRM_GRANTS=on\n";
+        assert!(outcome.stderr.contains(shown) && outcome.stdout.contains(shown), "{outcome}");
+        assert_eq!(outcome.code, Some(64), "the last expiry is too long: {outcome}");
+    }
+}
+
+#[test]
+fn a_call_that_departs_from_the_settings_of_the_file_warns() {
+    let [server, other] = [(); 2].map(|()| RedisServer::start());
+    let file = format!("{}\nREDSYNC_PREFIX=prod:\n", server.url());
+    for (call, on, key, warns) in [
+        ("$redsync lock --prefix test:".to_owned(), &server, "test:job", true),
+        ("REDSYNC_PREFIX=test: $redsync lock".to_owned(), &server, "test:job", true),
+        ("REDSYNC_PREFIX=prod: $redsync lock".to_owned(), &server, "prod:job", false),
+        ("$redsync lock --prefix ''".to_owned(), &server, "job", true),
+        (format!("$redsync lock --node {}", server.url()), &server, "job", true),
+        (format!("$redsync lock --node {}", other.url()), &other, "job", false),
+    ] {
+        on.flushall();
+        let outcome = with_file(&file, &format!("{call} -q job"));
+        assert!(on.pttl(key) > 0, "{call}: {outcome}");
+        assert_eq!(
+            outcome.stderr.contains("nodes has REDSYNC_PREFIX=\"prod:\", but"),
+            warns,
+            "{call}: {outcome}"
+        );
+    }
+}
+
+#[test]
+fn a_lock_that_has_lost_its_prefix_says_so_once() {
+    let server = RedisServer::start();
+    let script = "$redsync run -q job true; REDSYNC_PREFIX=prod: $redsync run -q job true; echo cron >&2
+                  $redsync run -q job true; $redsync run -q job true";
+    let outcome = with_file(server.url(), script);
+    let lines: Vec<&str> = outcome.stderr.lines().collect();
+    assert!(matches!(lines[..], ["cron", line] if line.contains("is REDSYNC_PREFIX missing?")), "{outcome}");
+}
+
+#[test]
+fn unlock_with_another_prefix_does_not_claim_that_the_lease_has_ended() {
+    let machine = Machine::new();
+    let outcome = machine.redsync(["unlock", &machine.lock("--prefix prod: job")]);
+    assert!(outcome.code == Some(1) && outcome.stderr.contains("with another --prefix"), "{outcome}");
 }
 
 /// Runs `script` on a machine whose file `nodes` has these bytes.

@@ -1,5 +1,7 @@
 //! However redsync ends or stalls, no step of its command comes after the first step of the next holder.
 
+mod left_over;
+
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::thread;
@@ -8,7 +10,6 @@ use std::time::{Duration, Instant};
 use crate::support::{Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments};
 use crate::terminal::Terminal;
 use redsync_testkit::{RedisServer, wait_until};
-use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// What happens to the first redsync.
@@ -18,8 +19,6 @@ enum Way {
     Key(&'static str),
     /// Another program of its pipeline reads from the terminal in the background.
     BackgroundRead,
-    /// It blocks on a note, because nobody reads its stderr.
-    FullStderr,
     /// The server refuses its requests, but not those of the next holder.
     Loss,
 }
@@ -80,11 +79,6 @@ fn no_work_is_left_after_a_read_in_the_background() {
 }
 
 #[test]
-fn no_work_is_left_while_stderr_is_full() {
-    check_all(Way::FullStderr);
-}
-
-#[test]
 fn no_work_is_left_after_a_loss() {
     check_all(Way::Loss);
 }
@@ -94,6 +88,10 @@ fn check_all(way: Way) {
     thread::scope(|scope| {
         for (number, shape) in SHAPES.into_iter().enumerate() {
             scope.spawn(move || check(server, &format!("job{number}"), way, shape));
+            scope.spawn(move || {
+                let subcommand = format!("{} --signal-command-only", shape.0);
+                check(server, &format!("service{number}"), way, (&subcommand, shape.1));
+            });
         }
     });
 }
@@ -107,7 +105,7 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
     server.command(&["ACL", "SETUSER", name, "on", ">secret", "~*", "&*", "+@all"]);
     let node = format!("redis://{name}:secret@127.0.0.1:{}", server.port());
     let first = format!(
-        "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 --ask-signal WINCH {name} -- sh job"
+        "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 {name} -- sh job"
     );
     let (mut terminal, running) = match way {
         Way::Key(_) => {
@@ -117,12 +115,6 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
             machine.fifo("go");
             let script = format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
             (Some(Terminal::start(&machine, &script)), None)
-        }
-        Way::FullStderr => {
-            machine.fifo("go");
-            machine.fifo("stderr");
-            let script = format!("(read line < go; cat > /dev/null) < stderr & {first} 2> stderr");
-            (None, Some(Running::start(&mut machine.shell(&script))))
         }
         _ => (None, Some(Running::start(&mut machine.shell(&format!("exec env {first}"))))),
     };
@@ -134,23 +126,12 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
         Way::Signal(signal) => send(&redsync, signal),
         Way::Key(key) => terminal.as_mut().unwrap().press(key),
         Way::BackgroundRead => fs::write(machine.path("go"), "go\n").unwrap(),
-        Way::FullStderr => {
-            // A write of one byte fits as long as any other does.
-            let stderr = machine.path("stderr");
-            let pipe =
-                rustix::fs::open(stderr, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
-                    .unwrap();
-            while rustix::io::write(&pipe, &[b'.'; 4096]).is_ok() || rustix::io::write(&pipe, b".").is_ok() {}
-            machine.redsync(["ask", name, "deploy"]);
-        }
         Way::Loss => _ = server.command(&["ACL", "SETUSER", name, "-@all"]),
     }
 
     let next = next.outcome();
     // redsync goes on, and must not continue the command.
-    if matches!(way, Way::FullStderr) {
-        fs::write(machine.path("go"), "go\n").unwrap();
-    } else if is_stopped(&redsync) {
+    if is_stopped(&redsync) {
         send(&redsync, Signal::CONT);
     }
     let said = running.as_ref().map(Running::stderr).unwrap_or_default();

@@ -129,8 +129,7 @@ fn a_lock_that_has_lost_its_nodes_says_so_once() {
     };
     assert!(run("", "other").contains("on this machine only"), "the first use");
     assert_eq!(run("REDSYNC_NODES=$here", "backup-2026-12-24"), "");
-    assert_eq!(run("", "-q backup-2026-12-25"), "");
-    let note = run("", "backup-2026-12-25");
+    let note = run("", "-q backup-2026-12-25");
     assert!(note.contains("is REDSYNC_NODES missing?") && note.contains("locks.db"), "{note}");
     // Two scripts may take the lock in two stores, and cron mails each note.
     for (environment, name) in

@@ -2,7 +2,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
-use std::process::{Child, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -89,18 +90,27 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
-    fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.script), signal).unwrap();
     }
 
+    /// The script's status, as a shell shows it.
     #[track_caller]
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
+        let status = self.status();
+        status
+            .code()
+            .or_else(|| status.signal().filter(|signal| *signal == Signal::INT.as_raw()).map(|_| 130))
+    }
+
+    #[track_caller]
+    pub(crate) fn status(&mut self) -> ExitStatus {
         let mut status = None;
         wait_until("the script ends", SOON, || {
             status = self.script.try_wait().unwrap();
             status.is_some()
         });
-        status.and_then(|status| status.code())
+        status.unwrap()
     }
 }
 
@@ -193,7 +203,7 @@ fn a_waiter_behind_a_hundred_others_sees_so() {
 fn a_waiter_sees_which_nodes_are_unreachable() {
     let machine = Machine::with_urls("redis://:hunter2@127.0.0.1:1,redis://127.0.0.1:2,redis://127.0.0.1:3");
     let mut terminal = Terminal::start(&machine, "exec $redsync lock backup");
-    terminal.wait_for(" s): cannot reach 3 of 3 nodes: redis://127.0.0.1:1, redi");
+    terminal.wait_for(" s): cannot reach 3 of 3 nodes: redis://127.0.0.1:1, red");
     terminal.press("\u{3}");
     assert_eq!(terminal.exit_code(), Some(130));
     assert!(!terminal.screen().contains("hunter2"));
@@ -267,7 +277,7 @@ fn the_interrupt_key_also_ends_an_enclosing_script() {
         Terminal::start(&machine, "$redsync run backup -- sh -c 'echo ready; exec sleep 60'; echo went on");
     terminal.wait_for("ready");
     terminal.press("\u{3}");
-    assert_eq!(terminal.exit_code(), None);
+    assert_eq!(terminal.status().code(), None);
     assert!(!terminal.screen().contains("went on"), "{}", terminal.screen());
 }
 

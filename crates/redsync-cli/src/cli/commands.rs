@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::options::{
-    AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs, RunArgs, Shell,
-    StatusArgs, UnlockArgs,
+    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs,
+    RunArgs, Shell, StatusArgs, UnlockArgs,
 };
 use crate::version;
 
@@ -83,8 +83,12 @@ pub(crate) enum Command {
     /// redsync refuses this with exit code 64. With --wait, it waits and exits with 75. If the enclosing
     /// command does not wait for the process, unset REDSYNC_HELD and REDSYNC_TOKEN to allow the wait.
     ///
-    /// redsync forwards signals to the command. After TERM, INT, HUP or QUIT, it keeps the lock until all of the command's
-    /// processes have ended. If redsync stops (Ctrl-Z, SIGSTOP), nothing renews the lock, and the command is stopped before it
+    /// redsync forwards TERM, INT, HUP and QUIT to all of the command's processes, and USR1, USR2 and WINCH to its process
+    /// group. After a signal or a crash, it keeps the lock until these processes have ended, and names them. A further Ctrl-C
+    /// then sends them SIGTERM, and the next one SIGKILL. On Linux, Ctrl-C, a hang-up and a crash spare daemons: orphans that
+    /// have been in another session for a second.
+    ///
+    /// If redsync stops (Ctrl-Z, SIGSTOP), nothing renews the lock, and the command is stopped before it
     /// expires. If the lock is lost when redsync continues, it ends the command at once.
     ///
     /// If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM.
@@ -240,6 +244,25 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// The arguments of a subcommand that runs a command.
+    pub(crate) const fn run(&self) -> Option<&RunArgs> {
+        match self {
+            Self::Run(run) | Self::Lead(LeadArgs { run, .. }) | Self::Once(OnceArgs { run, .. }) => Some(run),
+            _ => None,
+        }
+    }
+
+    /// The arguments of a subcommand that takes a lock.
+    pub(crate) const fn acquire(&mut self) -> Option<&mut AcquireArgs> {
+        match self {
+            Self::Run(run) | Self::Lead(LeadArgs { run, .. }) | Self::Once(OnceArgs { run, .. }) => {
+                Some(&mut run.acquire)
+            }
+            Self::Hold(HoldArgs { lock, .. }) | Self::Lock(lock) => Some(&mut lock.acquire),
+            _ => None,
+        }
+    }
+
     /// The names of the locks that this is about.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {

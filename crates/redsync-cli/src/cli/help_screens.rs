@@ -104,7 +104,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Holding",
         &["expiry", "max_hold", "at_least", "owner", "payload", "no_fence", "barging", "timeout_factor"],
     ),
-    ("Losing the lock", &["on_lost", "warn_signal", "ask_signal", "lock_delay"]),
+    (
+        "Signals, and losing the lock",
+        &["signal_command_only", "on_lost", "warn_signal", "ask_signal", "lock_delay"],
+    ),
     (
         "Nodes and output",
         &["nodes", "machine", "prefix", "restart_guard", "max_expiry", "json", "quiet", "verbose"],
@@ -132,5 +135,5 @@ const NO_QUORUM: &str =
 const UNDER_LOCK: &str = "The command gets REDSYNC_FENCE. redsync renews the lock; if that fails, it ends the command and exits \
                           with 74. A taken lock is 75, no quorum 69.";
 
-const EVENTS: &str = "Each line on stdout is JSON. Its `event` is held (with `fence`), at_risk, renewed or lost. Work after held; \
+const EVENTS: &str = "Each line on stdout is JSON. Its `event` is held (with `fence` and `scope`), at_risk, renewed or lost. Work after held; \
                       stop at lost, or when stdout ends.";

@@ -134,9 +134,16 @@ pub(crate) struct RunArgs {
     /// TERM, INT, QUIT and HUP go to all processes of the command, the others to the command alone.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) warn_signal: Option<Signal>,
+    /// Forward signals to the command alone, not to its children
+    ///
+    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal ends the command, its
+    /// remaining processes get SIGTERM. While redsync waits for the lock, it ignores USR1 and USR2, and without a terminal
+    /// also HUP.
+    #[arg(long)]
+    pub(crate) signal_command_only: bool,
     /// Run `sh -c TEXT` instead of COMMAND
     ///
-    /// No more words may follow, as with flock(1).
+    /// No more words may follow, as with flock(1). But the shell is always sh, while flock uses $SHELL.
     #[arg(short = 'c', long = "command", id = "TEXT", value_name = "TEXT")]
     shell: Option<OsString>,
     /// The longest time to hold the lock [default: no limit]

@@ -98,6 +98,11 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
             let cli = Cli::command();
+            if let Some((_, advice)) = FOREIGN_OPTIONS.iter().find(|(options, _)| options.contains(&&**word))
+            {
+                return Cli::command()
+                    .error(ErrorKind::UnknownArgument, format!("unexpected option {word}: {advice}"));
+            }
             let command =
                 words.iter().find_map(|word| cli.find_subcommand(word)).map_or("run", |it| it.get_name());
             let alone = Cli::try_parse_from(["redsync", command, word]).err();
@@ -106,6 +111,19 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
         _ => error,
     }
 }
+
+/// Options of flock(1) and of other locks, and what takes their place.
+const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
+    (&["-o", "--close"], "the command never inherits the lock; leave the option out"),
+    (&["-F", "--no-fork"], "redsync has to stay beside the command to renew the lock; leave the option out"),
+    (&["-u", "--unlock"], "`run` releases its lock itself; use `redsync unlock LEASE` after `redsync lock`"),
+    (&["--fcntl", "--start", "--length"], "a lock is a name, and no part of a file; leave the option out"),
+    (&["-V", "--version"], "no subcommand takes it; write `redsync --version`"),
+    (
+        &["--ttl"],
+        "a lock's TTL is called its expiry; write --expiry DUR, or --max-hold DUR to limit its renewal",
+    ),
+];
 
 /// Prints the help or version that the user asked for, or the usage error.
 pub(crate) fn explain(error: &clap::Error) -> Exit {

@@ -1,6 +1,6 @@
 //! `unlock --force`: takes a lock from its holder.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal};
 
 use redsync::inspect::{Holder, Inspection, LockState};
 use redsync::{Lease, Token};
@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::UnlockArgs;
 use crate::exit::Exit;
+use crate::log;
 use crate::report::{Failure, Report};
 use crate::show::fence::FenceState;
 use crate::show::holder;
@@ -103,9 +104,8 @@ fn confirm(name: &str, who: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Failure::usage(format!("{who}; to take the lock, add --yes or run this at a terminal")));
     }
-    let mut stderr = io::stderr().lock();
-    let asked = write!(stderr, "{who}\nTake {name:?} from its holder, which may still be working? [y/N] ");
-    asked.and_then(|()| stderr.flush()).map_err(|error| Failure::system("cannot ask", &error))?;
+    log::write(format!("{who}\nTake {name:?} from its holder, which may still be working? [y/N] "));
+    log::flush();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     read.map_err(|error| Failure::system("cannot read the answer", &error))?;

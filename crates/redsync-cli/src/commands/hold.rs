@@ -58,6 +58,9 @@ pub(crate) async fn hold(
     held["token"] = json!(lease.token().as_str());
     held["fence"] = json!(lease.fence());
     held["expiry_ms"] = millis(expiry);
+    held["scope"] = json!(fleet.scope());
+    held["nodes"] = json!(fleet.addresses());
+    held["prefix"] = json!(fleet.prefix);
     print(&format!("{held}\n"))?;
 
     let mut may_have_crashed = false;

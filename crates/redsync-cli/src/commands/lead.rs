@@ -11,11 +11,12 @@ use tokio::time::sleep;
 
 use crate::acquire::{HoldPolicy, acquire};
 use crate::cli::{LeadArgs, OnLost};
-use crate::commands::run::{Ended, exit, release, run_under, watchdog};
+use crate::commands::run::{exit, release, run_under, watchdog};
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
 use crate::process::run_lock::RunLock;
 use crate::process::signals::Signals;
+use crate::process::supervisor::Ended;
 use crate::process::terminal::restore_signal_mask;
 use crate::process::terminate::TerminationResult;
 use crate::report::{Failure, Report};
@@ -78,7 +79,7 @@ pub(crate) async fn lead(
                     run.name,
                     in_words(pause)
                 );
-                report.note("ended", &message);
+                report.warning("ended", &message);
                 wait(pause, signals).await?;
             }
         }

@@ -125,7 +125,16 @@ fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
     };
     let origin = Origin::in_token(lease.token().as_str());
     if origin.is_none_or(|origin| origin == fleet.origin()) {
-        return fleet.with_location(error.into());
+        if !matches!(error, Error::AlreadyExpired { .. }) {
+            return fleet.with_location(error.into());
+        }
+        // A lease does not contain its prefix.
+        let message = format!(
+            "cannot {operation} lock {:?}: its lease is not there: it has expired, was released, or is from a \
+             `redsync lock` with another --prefix",
+            lease.name()
+        );
+        return fleet.with_location(Failure::from(error).with_message(message));
     }
     let message = format!(
         "cannot {operation} lock {:?}: its lease is not on {}; it is from other nodes, or these had other addresses then: use \

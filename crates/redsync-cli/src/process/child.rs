@@ -1,25 +1,22 @@
-//! Starts the command in a process group of its own, and waits for it. The kernel reports only the exit of the command
-//! itself, so redsync polls for the processes that it started.
+//! Starts the command in a process group of its own, and waits for it.
 
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus};
-use std::time::Duration;
 
 use redsync::Guards;
 use rustix::process::Pid;
 use tokio::process;
-use tokio::time::sleep;
 
 use crate::cli::{OnLost, RunArgs};
 use crate::exit::Exit;
 use crate::process::environment;
 use crate::process::group::Group;
-use crate::process::setuid;
 use crate::process::start_failure::start_failure;
 use crate::process::strays::{NO_TOKEN, random_digits};
 use crate::process::tree::{Search, Tree};
 use crate::process::watchdog::Watchdog;
+use crate::process::{setuid, shell_text};
 use crate::report::{Failure, Report};
 use crate::sys;
 
@@ -57,6 +54,7 @@ impl Child {
         environment::describe(args, guards, &mut start);
         start.envs(variables.iter().map(|(name, value)| (name, value)));
         setuid::warn_if_setuid(command, report);
+        shell_text::warn_of_background(command, report);
         let token = args.in_order(guards).first().map_or(NO_TOKEN, |first| random_digits(first.token()));
         let search = Search::before_command(token);
         // redsync may have been stopped since it got the lock.
@@ -65,10 +63,7 @@ impl Child {
             return Err(Failure::new(Exit::Lost, "lost", message));
         }
         start.process_group(0);
-        let process = match on_lost {
-            OnLost::Terminate => sys::spawn_with_death_signal(start, name),
-            OnLost::Warn => process::Command::from(start).spawn(),
-        };
+        let process = sys::spawn(start, name, on_lost == OnLost::Terminate);
         let process = process.map_err(|error| start_failure(command, &error))?;
         let leader = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let leader = leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
@@ -90,25 +85,9 @@ impl Child {
     }
 
     /// Waits until the command and all processes that it started have ended. Cancel safe.
-    pub(crate) async fn all_gone(&mut self) -> Result<ExitStatus, Failure> {
-        let status = self.ended().await?;
-        let mut pause = POLL;
-        let mut was_gone = false;
-        loop {
-            // Checks twice, because `is_gone` may miss a process.
-            let is_gone = self.tree.is_gone();
-            if is_gone && was_gone {
-                return Ok(status);
-            }
-            was_gone = is_gone;
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_POLL);
-        }
+    pub(crate) async fn all_gone(&mut self) -> Result<(), Failure> {
+        self.ended().await?;
+        self.tree.gone().await;
+        Ok(())
     }
 }
-
-/// The interval to poll the group, because the kernel reports no event for its end.
-const POLL: Duration = Duration::from_millis(5);
-
-/// The limit of the back-off between polls. The release can be late by this much.
-pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);

@@ -9,6 +9,7 @@ use rustix::process::{
 };
 
 use crate::process::process_table::{Identity, Process};
+use crate::sys::name_of;
 
 /// The process group that the command leads.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +78,17 @@ pub(crate) fn named(pids: &[Pid]) -> String {
     let numbers: Vec<String> = pids.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
     let word = if pids.len() == 1 { "pid" } else { "pids" };
     format!("the command ({word} {})", numbers.join(", "))
+}
+
+/// Processes in messages, with their programs: `ssh-agent (pid 4711), sleep (pid 4712)`.
+pub(crate) fn listed(pids: &[Pid]) -> String {
+    const MOST: usize = 8;
+    let one = |pid: &Pid| match name_of(*pid) {
+        Some(name) => format!("{name} (pid {})", pid.as_raw_nonzero()),
+        None => format!("pid {}", pid.as_raw_nonzero()),
+    };
+    let more = (pids.len() > MOST).then(|| format!("and {} more", pids.len() - MOST));
+    pids.iter().take(MOST).map(one).chain(more).collect::<Vec<_>>().join(", ")
 }
 
 pub(crate) fn is_forbidden(pid: Pid) -> bool {

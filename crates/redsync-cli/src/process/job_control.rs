@@ -13,9 +13,11 @@ use rustix::process::{
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::process::daemons::Daemons;
 use crate::process::group::{Group, named};
 use crate::process::key_listener::{KeyListener, TERMINAL_SIGNALS};
-use crate::process::signals::{JobSignal, JobSignals};
+use crate::process::run_lock::RunLock;
+use crate::process::signals::{JobSignal, JobSignals, name};
 use crate::process::terminal::Terminal;
 use crate::process::tree::Tree;
 use crate::report::Report;
@@ -25,12 +27,15 @@ use crate::sys;
 pub(crate) struct Job {
     command: Group,
     tree: Tree,
+    daemons: Daemons,
+    /// `--signal-command-only`.
+    is_command_only: bool,
     signals: JobSignals,
     terminal: Option<Terminal>,
     listener: Option<KeyListener>,
     /// When the key listener starts. The delay saves short commands the cost of that process.
     listens_from: Option<Instant>,
-    /// The signals of [`TERMINATING`] that redsync has forwarded to the command.
+    /// The signals that redsync has forwarded, and that may have ended the command before its children.
     forwarded: Vec<Signal>,
     /// The last signal that the terminal has sent to the command.
     received: Option<Signal>,
@@ -40,6 +45,8 @@ pub(crate) struct Job {
     ignores_stop_until: Option<Instant>,
     /// True once the command itself has ended. Processes that it started may still run.
     has_ended: bool,
+    /// What the next Ctrl-C sends, while redsync waits for the rest.
+    escalation: Option<Signal>,
     report: Report,
 }
 
@@ -56,19 +63,25 @@ pub(crate) enum Action {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cause {
     /// A key or a hang-up, which redsync itself did not get.
-    Terminal(Signal),
+    Terminal { signal: Signal, is_ctrl_c: bool },
     /// A signal from redsync or another process.
     Signal,
 }
 
 impl Job {
     /// Creates the job of a command that has just started, and gives it the terminal if it needs one.
-    pub(crate) fn new(tree: Tree, signals: JobSignals, report: Report) -> Self {
+    pub(crate) fn new(tree: Tree, signals: JobSignals, held: &RunLock<'_>) -> Self {
         let (command, terminal) = (tree.group, Terminal::open(tree.group.leader));
         let listens_from = terminal.as_ref().map(|_| Instant::now() + SHORT_COMMAND);
+        let mut daemons = Daemons::of(tree.clone());
+        if held.ends_rest {
+            daemons.count_as_work();
+        }
         Self {
             command,
             tree,
+            daemons,
+            is_command_only: held.signals_command_only,
             signals,
             terminal,
             listener: None,
@@ -78,23 +91,54 @@ impl Job {
             key: None,
             ignores_stop_until: None,
             has_ended: false,
-            report,
+            escalation: None,
+            report: *held.report,
         }
     }
 
-    /// Forwards a signal to the command's group, or to all of its processes if the signal asks them to end. Warns about processes that
-    /// redsync may not signal.
+    /// The command's processes, without its daemons.
+    pub(crate) fn work(&self) -> Tree {
+        self.daemons.work()
+    }
+
+    pub(crate) const fn has_terminal(&self) -> bool {
+        self.terminal.is_some()
+    }
+
+    /// Forwards a signal that redsync has received.
     pub(crate) fn forward(&mut self, signal: Signal) {
-        let forbidden = self.tree.forbidden();
-        if TERMINATING.contains(&signal) {
-            self.tree.send(signal);
+        let may_be_from_terminal = self.has_terminal() && TERMINAL_SIGNALS.contains(&signal);
+        if TERMINATING.contains(&signal) && !may_be_from_terminal {
+            self.daemons.count_as_work();
+        }
+        let harder = self.escalation.take_if(|_| signal == Signal::INT);
+        if harder.is_some() {
+            self.escalation = Some(Signal::KILL);
+        }
+        self.send(harder.unwrap_or(signal));
+    }
+
+    /// Sends a signal to the processes that it is meant for. Warns about those that redsync may not signal.
+    fn send(&mut self, signal: Signal) {
+        let (work, is_for_command) = (self.work(), self.is_command_only && !self.has_ended);
+        let mut forbidden = work.forbidden();
+        if is_for_command {
+            forbidden.retain(|pid| *pid == self.command.leader);
+            self.send_to_command(signal);
+        } else if signal == Signal::KILL {
+            work.kill(&[]);
+        } else if TERMINATING.contains(&signal) {
+            work.send(signal);
             // The listener has received this signal too, and would report it as one from the terminal.
             self.replace_listener();
+        } else {
+            self.command.send(signal);
+        }
+        if is_for_command || TERMINATING.contains(&signal) {
+            self.daemons.stop_looking();
             if !self.forwarded.contains(&signal) {
                 self.forwarded.push(signal);
             }
-        } else {
-            self.command.send(signal);
         }
         if !forbidden.is_empty() {
             let (name, command) = (name(signal), named(&forbidden));
@@ -105,13 +149,19 @@ impl Job {
 
     /// Sends the signal of `--ask-signal` or `--warn-signal`.
     pub(crate) fn notify(&mut self, signal: Signal) {
-        match TERMINATING.contains(&signal) {
-            // These signals may end a shell, so all processes get them. Its children would otherwise run on after the
-            // release.
-            true => self.forward(signal),
-            // Only to the command itself: its children may have no handler for this signal, which would end them.
-            false if self.has_ended => {}
-            false => _ = kill_process(self.command.leader, signal),
+        if TERMINATING.contains(&signal) {
+            // These signals may end a shell, whose children would otherwise run on after the release.
+            self.daemons.count_as_work();
+            self.send(signal);
+        } else {
+            // Its children may have no handler for this signal, which would end them.
+            self.send_to_command(signal);
+        }
+    }
+
+    fn send_to_command(&self, signal: Signal) {
+        if !self.has_ended {
+            let _ = kill_process(self.command.leader, signal);
         }
     }
 
@@ -136,8 +186,11 @@ impl Job {
                     (self.listener, self.listens_from) = (KeyListener::start(self.command), None);
                     continue;
                 }
+                never = self.daemons.look() => match never {},
             };
             match signal {
+                JobSignal::WindowChanged if self.is_command_only => self.send_to_command(Signal::WINCH),
+                JobSignal::WindowChanged => self.command.send(Signal::WINCH),
                 JobSignal::StopRequested => return Action::Stop,
                 JobSignal::Continued => return Action::Continue,
                 JobSignal::CommandChanged => {
@@ -217,8 +270,14 @@ impl Job {
         self.ignores_stop_until = Some(Instant::now() + WATCHDOG_RESUME_TIMEOUT);
     }
 
+    /// Call this before redsync ends all processes, because their lock ends.
+    pub(crate) fn begin_termination(&mut self) {
+        self.stop_listening();
+        self.daemons.count_as_work();
+    }
+
     /// Ends the listener, which would count as a process of the command.
-    pub(crate) fn stop_listening(&mut self) {
+    fn stop_listening(&mut self) {
         (self.listener, self.listens_from) = (None, None);
     }
 
@@ -227,21 +286,40 @@ impl Job {
         let fatal = status.signal().and_then(Signal::from_named_raw);
         self.listener.iter().for_each(KeyListener::catch_up);
         self.relay();
+        let has_listened = self.listener.is_some();
         self.stop_listening();
+        self.daemons.stop_looking();
         self.has_ended = true;
         let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
         let is_new = |signal: &Signal| TERMINAL_SIGNALS.contains(signal) && !self.forwarded.contains(signal);
         self.key = fatal.filter(|key| had_terminal && is_new(key) && *key != Signal::HUP);
         let is_unseen = |signal: &Signal| !self.forwarded.contains(signal) && self.received.is_none();
-        if let Some(signal) = fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal)) {
+        if let Some(signal) = fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal))
+            && !self.is_command_only
+        {
             // The command's group got a signal that redsync missed: a key before the listener started, or `kill 0`. The
-            // other processes need it too, or a daemon among them would keep the lock held.
-            self.tree.pass_on(signal);
+            // rest of the work needs it too.
+            self.work().pass_on(signal);
         }
         if let Some(signal) = self.key.or(self.received) {
-            return Some(Cause::Terminal(signal));
+            // Without a listener, redsync concludes from the command's death, as shells do.
+            let is_ctrl_c = self.key == Some(Signal::INT) && (self.received == self.key || !has_listened);
+            return Some(Cause::Terminal { signal, is_ctrl_c });
         }
         (status.signal().is_some() || !self.forwarded.is_empty()).then_some(Cause::Signal)
+    }
+
+    /// Call this before the wait for the work that a signal has left. `may_run` is false after the deadline.
+    pub(crate) fn wake_rest(&mut self, may_run: bool) {
+        let work = self.work();
+        if self.is_command_only {
+            work.send(Signal::TERM);
+        }
+        // A stopped process handles its signal only after this.
+        if may_run {
+            work.send(Signal::CONT);
+        }
+        self.escalation = self.has_terminal().then_some(Signal::TERM);
     }
 
     /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group would run on.
@@ -257,7 +335,8 @@ impl Job {
         let command = self.command.leader;
         // A key at the prompt of a shell is not meant for its background jobs.
         if !sys::ignores(command, signal) && (signal == Signal::HUP || !sys::controls_jobs(command)) {
-            self.tree.pass_on(signal);
+            self.daemons.stop_looking();
+            self.work().pass_on(signal);
             self.received = Some(signal);
         }
         true
@@ -274,20 +353,6 @@ impl Job {
             self.signals.command_changed().await;
         }
     }
-}
-
-/// The name of a forwarded signal.
-fn name(signal: Signal) -> String {
-    let known = [
-        (Signal::INT, "SIGINT"),
-        (Signal::TERM, "SIGTERM"),
-        (Signal::HUP, "SIGHUP"),
-        (Signal::QUIT, "SIGQUIT"),
-        (Signal::USR1, "SIGUSR1"),
-        (Signal::USR2, "SIGUSR2"),
-    ];
-    let name = known.iter().find(|(known, _)| *known == signal).map(|(_, name)| (*name).to_owned());
-    name.unwrap_or_else(|| format!("signal {}", signal.as_raw()))
 }
 
 /// The state of a child process.

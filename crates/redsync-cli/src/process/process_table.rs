@@ -14,9 +14,18 @@ pub(crate) type Identity = (Pid, u64);
 impl Process {
     /// The children of this process. Call this on the main thread, which starts, inherits and reaps them.
     pub(crate) fn own_children() -> Vec<Self> {
-        let own = getpid();
-        sys::own_listed_children()
-            .unwrap_or_else(|| sys::all_processes().filter(|process| process.parent == Some(own)).collect())
+        Self::own_children_with(|_| true)
+    }
+
+    /// The same, but reads only the children whose pid `is_wanted`.
+    pub(crate) fn own_children_with(is_wanted: impl Fn(Pid) -> bool) -> Vec<Self> {
+        let own = Some(getpid());
+        match sys::own_listed_children() {
+            Some(pids) => pids.into_iter().filter(|pid| is_wanted(*pid)).filter_map(Self::of).collect(),
+            None => {
+                sys::all_processes().filter(|other| other.parent == own && is_wanted(other.pid)).collect()
+            }
+        }
     }
 
     /// The children of all threads of a process, with zombies.

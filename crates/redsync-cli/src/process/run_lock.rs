@@ -27,6 +27,8 @@ pub(crate) struct RunLock<'a> {
     pub(crate) ends_command: bool,
     /// True if redsync also ends what the command has left running when it ended by itself.
     pub(crate) ends_rest: bool,
+    /// `--signal-command-only`.
+    pub(crate) signals_command_only: bool,
     /// What the command gets when the lock is at risk.
     pub(crate) warn_signal: Option<Signal>,
     pub(crate) ask_signal: Option<Signal>,
@@ -48,6 +50,7 @@ impl<'a> RunLock<'a> {
             report,
             ends_command,
             ends_rest: false,
+            signals_command_only: args.signal_command_only,
             warn_signal: args.warn_signal,
             ask_signal: args.ask_signal,
             expiry,
@@ -78,6 +81,21 @@ impl<'a> RunLock<'a> {
             // `until_left` checks at the same interval.
             SystemClock.sleep_until(SystemClock.now() + self.margins.terminate / 2).await;
         }
+    }
+
+    /// True if the lock lasts long enough for a stopped command to continue. Extends it first if little time
+    /// is left.
+    pub(crate) async fn lasts_or_extends(&self) -> bool {
+        let Self { guards, margins, .. } = *self;
+        if guards.remaining() <= margins.terminate && self.may_extend() {
+            tokio::select! {
+                biased;
+                () = until_left(guards, margins.kill) => {}
+                // Ignores the result, because the guards record it.
+                _ = guards.extend() => {}
+            }
+        }
+        guards.remaining() > margins.terminate
     }
 
     /// Returns `--max-hold` if the lock ends because of it.
@@ -165,6 +183,6 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
 
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
 pub(crate) fn cause(lost: &Lost) -> String {
-    lost.cause()
-        .map_or_else(|| "it expired while redsync or the machine was suspended".to_owned(), with_next_step)
+    const STALLED: &str = "it expired while redsync did not run, as under a tight CPU limit, an overload, a stop or a suspension";
+    lost.cause().map_or_else(|| STALLED.to_owned(), with_next_step)
 }

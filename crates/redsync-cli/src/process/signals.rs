@@ -1,11 +1,15 @@
 //! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on to the command;
 //! [`JobSignals`] drive job control.
 
+use std::fs::File;
 use std::future::{Future, pending, poll_fn};
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, getpid};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
@@ -17,7 +21,22 @@ use crate::sys;
 /// this exists.
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
+    /// The senders of INT. `None` without a terminal.
+    interrupts: Option<SignalsInfo<WithRawSiginfo>>,
+    on_reload: OnReload,
     requests_exit: bool,
+    has_seen_ctrl_c: bool,
+}
+
+/// What HUP, USR1 and USR2 do to a redsync that waits. Tools send them to a service on every machine, to reload
+/// it or to reopen its logs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnReload {
+    End,
+    /// Nobody expects a standby to end, so it says why.
+    EndAndSay,
+    /// It waits on, unless its terminal was closed.
+    Ignore,
 }
 
 impl Signals {
@@ -28,10 +47,12 @@ impl Signals {
     ///
     /// A signal that was ignored when redsync started stays ignored, so that the command inherits this. `nohup` relies on
     /// it, and so do scripts: a shell ignores INT and QUIT for a command with `&`.
-    pub(crate) fn listen() -> Result<Self, Failure> {
+    pub(crate) fn listen(on_reload: OnReload) -> Result<Self, Failure> {
         let wanted = Self::ALL.into_iter().filter(|signal| !sys::was_ignored_at_start(*signal));
         let streams = wanted.map(|signal| Ok((signal, stream(signal)?))).collect::<Result<_, Failure>>()?;
-        Ok(Self { streams, requests_exit: false })
+        let interrupt = (!sys::was_ignored_at_start(Signal::INT)).then_some(Signal::INT.as_raw());
+        let interrupts = File::open("/dev/tty").and_then(|_| SignalsInfo::new(interrupt)).ok();
+        Ok(Self { streams, interrupts, on_reload, requests_exit: false, has_seen_ctrl_c: false })
     }
 
     /// Returns the next signal. Cancel safe: loses none.
@@ -45,12 +66,13 @@ impl Signals {
             Poll::Pending
         })
         .await;
-        self.record(signal);
+        self.record(signal, false);
         signal
     }
 
     /// Records a signal that was meant for the whole job, even if only the command got it.
-    pub(crate) fn record(&mut self, signal: Signal) {
+    pub(crate) fn record(&mut self, signal: Signal, is_ctrl_c: bool) {
+        self.has_seen_ctrl_c |= is_ctrl_c;
         self.requests_exit |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
     }
 
@@ -59,17 +81,55 @@ impl Signals {
         self.requests_exit
     }
 
-    /// Returns the result of `work`, or fails at once if a signal arrives first.
+    /// Returns [`Exit::CtrlC`] if that is why redsync ends with `exit`.
+    pub(crate) fn blame_ctrl_c(&mut self, exit: Exit) -> Exit {
+        let mut senders = self.interrupts.iter_mut().flat_map(SignalsInfo::pending);
+        let is_ctrl_c = self.has_seen_ctrl_c || senders.any(|sender| sys::is_from_terminal(sender.si_code));
+        if is_ctrl_c && exit.signal() == Some(Signal::INT) { Exit::CtrlC } else { exit }
+    }
+
+    /// Returns the result of `work`, or fails at once if a signal ends the wait.
     pub(crate) async fn or_signal<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        tokio::select! {
-            biased;
-            signal = self.next() => Err(Failure::silent(Exit::Signal(signal))),
-            outcome = work => outcome,
+        let mut work = pin!(work);
+        loop {
+            let signal = tokio::select! {
+                biased;
+                signal = self.next() => signal,
+                outcome = &mut work => return outcome,
+            };
+            let is_reload = [Signal::USR1, Signal::USR2].contains(&signal)
+                || signal == Signal::HUP && self.interrupts.is_none();
+            match self.on_reload {
+                OnReload::Ignore if is_reload => {}
+                OnReload::EndAndSay if is_reload => {
+                    let message = format!(
+                        "{} ends this standby, which has no command to forward it to; pass --signal-command-only \
+                         to let it wait on",
+                        name(signal)
+                    );
+                    return Err(Failure::new(Exit::Signal(signal), "signal", message));
+                }
+                _ => return Err(Failure::silent(Exit::Signal(signal))),
+            }
         }
     }
+}
+
+/// Ends this process by INT. bash ends a script after Ctrl-C only if its child has died by that signal.
+///
+/// Returns in the first process of a container, which cannot send itself a fatal signal.
+pub(crate) fn die_by_interrupt() {
+    if !getpid().is_init() {
+        let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
+    }
+}
+
+/// `SIGTERM`.
+pub(crate) fn name(signal: Signal) -> &'static str {
+    nix::sys::signal::Signal::try_from(signal.as_raw()).map_or("a signal", nix::sys::signal::Signal::as_str)
 }
 
 /// The signals of job control. redsync listens to them only while a command runs. During a wait for the lock,
@@ -77,6 +137,8 @@ impl Signals {
 pub(crate) struct JobSignals {
     /// TSTP. `None` if redsync ignored it at its start.
     stop_requests: Option<unix::Signal>,
+    /// WINCH, which is also the stop signal of Apache's images.
+    window_changes: Option<unix::Signal>,
     /// CONT.
     continued: unix::Signal,
     /// CHLD: the command stopped, continued or ended.
@@ -86,9 +148,11 @@ pub(crate) struct JobSignals {
 impl JobSignals {
     /// Installs the handlers. Call this before the command starts.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let is_stop_ignored = sys::was_ignored_at_start(Signal::TSTP);
+        let unless_ignored =
+            |signal| (!sys::was_ignored_at_start(signal)).then(|| stream(signal)).transpose();
         Ok(Self {
-            stop_requests: if is_stop_ignored { None } else { Some(stream(Signal::TSTP)?) },
+            stop_requests: unless_ignored(Signal::TSTP)?,
+            window_changes: unless_ignored(Signal::WINCH)?,
             continued: stream(Signal::CONT)?,
             command_changed: stream(Signal::CHILD)?,
         })
@@ -101,6 +165,7 @@ impl JobSignals {
             () = next_or_never(self.stop_requests.as_mut()) => JobSignal::StopRequested,
             _ = self.continued.recv() => JobSignal::Continued,
             _ = self.command_changed.recv() => JobSignal::CommandChanged,
+            () = next_or_never(self.window_changes.as_mut()) => JobSignal::WindowChanged,
         }
     }
 
@@ -126,6 +191,7 @@ pub(crate) enum JobSignal {
     StopRequested,
     Continued,
     CommandChanged,
+    WindowChanged,
 }
 
 async fn next_or_never(stream: Option<&mut unix::Signal>) {

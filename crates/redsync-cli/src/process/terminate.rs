@@ -12,12 +12,12 @@ use redsync_proto::words::in_words;
 use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
-use crate::process::child::{Child, MAX_POLL};
+use crate::process::child::Child;
 use crate::process::group::named;
 use crate::process::job_control::Job;
 use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
 use crate::process::signals::Signals;
-use crate::process::tree::Tree;
+use crate::process::tree::{MAX_POLL, Tree};
 use crate::report::Failure;
 
 /// Ends the command and all processes that it started, if possible before the lock expires.
@@ -33,7 +33,7 @@ pub(crate) async fn terminate(
     let RunLock { guards, margins, report, .. } = *held;
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
-    job.stop_listening();
+    job.begin_termination();
     // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would keep the lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
     match deadline {

@@ -8,11 +8,15 @@
 //! Other systems have no subreapers. There, redsync scans all processes as the watchdog does (`strays`). A thread also scans
 //! the command's descendants periodically, so that they are known before they lose their parents.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::unistd::{self, getsid};
 use rustix::process::{Pid, Signal, getpid};
+use tokio::time::sleep;
 
 use crate::process::forwarders::without_forwarded;
 use crate::process::group::{Group, is_forbidden, send_to};
@@ -25,6 +29,8 @@ use crate::sys::{self, name_of};
 pub(crate) struct Tree {
     pub(crate) group: Group,
     search: Search,
+    /// Children of redsync that do not count, and neither do their descendants.
+    left_out: Rc<RefCell<Vec<Identity>>>,
 }
 
 /// How redsync finds the command's processes.
@@ -55,7 +61,7 @@ impl Search {
             // If the thread cannot start, scans still find processes by their group and their token.
             let _ = thread::Builder::new().spawn(move || keep_scanning(&strays));
         }
-        Tree { group, search: self }
+        Tree { group, search: self, left_out: Rc::default() }
     }
 }
 
@@ -73,6 +79,22 @@ fn keep_scanning(strays: &Weak<Strays>) {
 }
 
 impl Tree {
+    /// This tree without the orphans that are in `left_out` at the time of a call, and their descendants.
+    pub(crate) fn without(&self, left_out: Rc<RefCell<Vec<Identity>>>) -> Self {
+        Self { left_out, ..self.clone() }
+    }
+
+    /// The orphans that have left redsync's session. There are none without subreapers.
+    pub(crate) fn detached(&self) -> Vec<Identity> {
+        let Search::Children { others } = &self.search else { return Vec::new() };
+        // Through `nix`, because `rustix` panics if the session's leader is in another PID namespace.
+        let session = |pid: Pid| getsid(Some(unistd::Pid::from_raw(pid.as_raw_nonzero().get())));
+        let own = getsid(None);
+        let is_detached = |pid: Pid| pid != self.group.leader && session(pid).is_ok_and(|its| Ok(its) != own);
+        let detached = Process::own_children_with(is_detached).into_iter().map(|child| child.identity());
+        detached.filter(|child| !others.contains(child)).collect()
+    }
+
     /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside the group.
     pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
         // Scans first, because processes that start after the signal are part of the clean-up, and must not get it.
@@ -102,7 +124,7 @@ impl Tree {
     /// The scan may miss a process whose parent ends meanwhile. Call this twice to be sure.
     pub(crate) fn is_gone(&self) -> bool {
         let (is_none_found, may_be_zombies) = match &self.search {
-            Search::Children { others } => (roots(others).iter().all(Process::is_zombie), true),
+            Search::Children { others } => (self.roots(others).iter().all(Process::is_zombie), true),
             // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must also report the group as
             // empty.
             Search::Everywhere(strays) => (
@@ -111,6 +133,22 @@ impl Tree {
             ),
         };
         is_none_found && (self.group.is_empty() || may_be_zombies && sys::shows_all_processes())
+    }
+
+    /// Waits until no process is left. Call this after the command is reaped.
+    pub(crate) async fn gone(&self) {
+        let mut pause = POLL;
+        let mut was_gone = false;
+        loop {
+            // Checks twice, because `is_gone` may miss a process.
+            let is_gone = self.is_gone();
+            if is_gone && was_gone {
+                return;
+            }
+            was_gone = is_gone;
+            sleep(pause).await;
+            pause = (pause * 2).min(MAX_POLL);
+        }
     }
 
     /// False if a process outside the group can escape the scans.
@@ -150,9 +188,16 @@ impl Tree {
 
     fn processes(&self) -> impl Iterator<Item = Process> {
         match &self.search {
-            Search::Children { others } => Process::families(|| roots(others)).into_iter(),
+            Search::Children { others } => Process::families(|| self.roots(others)).into_iter(),
             Search::Everywhere(strays) => strays.scan_all().into_iter(),
         }
+    }
+
+    /// The command, and the orphans that redsync has inherited from it.
+    fn roots(&self, others: &[Identity]) -> Vec<Process> {
+        let (mut children, left_out) = (Process::own_children(), self.left_out.borrow());
+        children.retain(|child| !others.contains(&child.identity()) && !left_out.contains(&child.identity()));
+        children
     }
 
     /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its members, returns its leader
@@ -166,12 +211,11 @@ impl Tree {
     }
 }
 
-/// The command, and the orphans that redsync has inherited from it.
-fn roots(others: &[Identity]) -> Vec<Process> {
-    let mut children = Process::own_children();
-    children.retain(|child| !others.contains(&child.identity()));
-    children
-}
+/// The first interval to poll the processes, because the kernel reports no event for their end.
+const POLL: Duration = Duration::from_millis(5);
+
+/// The limit of the back-off between polls. The release can be late by this much.
+pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 

@@ -5,5 +5,6 @@ pub(crate) mod holder;
 pub(crate) mod queue;
 pub(crate) mod run_records;
 pub(crate) mod slots;
+pub(crate) mod status_line;
 pub(crate) mod time;
 pub(crate) mod withheld;

@@ -8,5 +8,7 @@ pub(crate) mod node_list;
 pub(crate) mod nodes;
 pub(crate) mod nodes_file;
 pub(crate) mod origin;
+pub(crate) mod password_files;
 pub(crate) mod prefix;
 pub(crate) mod risks;
+pub(crate) mod settings;

@@ -111,7 +111,7 @@ fn closed<'a>(
 /// Two families of quotes. Any character of a family closes a quotation that one of them opened.
 const QUOTES: [&str; 2] = ["\"“”„«»", "'‘’‚`"];
 
-fn is_quote(c: char) -> bool {
+pub(crate) fn is_quote(c: char) -> bool {
     QUOTES.iter().any(|kind| kind.contains(c))
 }
 

@@ -6,7 +6,6 @@ use std::fmt;
 use std::path;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
 use redsync::node::{Node, Proposal, SqliteNode, redacted};
 use redsync::redis::RedisNode;
 use redsync::{Builder, Error, Lease, LockOptions, Mutex, NodeError, Redsync};
@@ -21,8 +20,9 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::node_list::{self, MACHINE, NODES};
 use crate::store::nodes_file::{self, NodesFile};
 use crate::store::origin::Origin;
+use crate::store::settings::Settings;
 use crate::store::{prefix, risks};
-use crate::text::{duration, variables};
+use crate::text::variables;
 
 /// The nodes that keep the locks.
 pub(crate) struct Fleet {
@@ -44,15 +44,6 @@ pub(crate) struct Fleet {
     /// What all keys begin with. It may be empty.
     pub(crate) prefix: String,
 }
-
-/// The environment variable for `--restart-guard`.
-const RESTART_GUARD: &str = "REDSYNC_RESTART_GUARD";
-
-/// The environment variable for `--max-expiry`.
-const MAX_EXPIRY: &str = "REDSYNC_MAX_EXPIRY";
-
-/// The environment variable that makes waiters confirm pushed grants.
-const CONFIRM_GRANTS: &str = "REDSYNC_CONFIRM_GRANTS";
 
 /// Where the locks are kept.
 pub(crate) enum Nodes {
@@ -98,29 +89,18 @@ impl fmt::Display for Source {
     }
 }
 
-/// Opens the nodes from the command line, else from the environment, else from the file, else the store on this machine.
+/// Opens `nodes`.
 ///
 /// `among_machines` is the lock of a command whose purpose is to coordinate several machines.
 pub(crate) async fn open(
-    given: &Global,
+    nodes: Nodes,
+    settings: &Settings,
     owner: Option<&str>,
     among_machines: Option<&str>,
     report: &Report,
 ) -> Result<Fleet, Failure> {
-    let nodes = nodes(given)?;
-    let restart_guard = restart_guard(given)?;
-    let prefix = prefix::of(given);
-    let mut builder = Redsync::builder().prefix(&prefix);
-    if let Some(guard) = restart_guard {
-        builder = builder.restart_guard(guard);
-    }
-    let max_expiry = max_expiry(given)?;
-    if let Some(expiry) = max_expiry {
-        builder = builder.max_expiry(expiry);
-    }
-    if switch_from_environment(CONFIRM_GRANTS)? == Some(Switch::On) {
-        builder = builder.confirm_grants(true);
-    }
+    let (mut builder, max_expiry) = (settings.builder(), settings.max_expiry);
+    let prefix = settings.prefix.clone().unwrap_or_default();
     if let Some(owner) = owner {
         builder = builder.owner(owner);
     }
@@ -279,6 +259,15 @@ impl Fleet {
         }
     }
 
+    /// Whom the locks exclude: `user` or `machine` for the store of either, or all clients of the `nodes`.
+    pub(crate) fn scope(&self) -> &'static str {
+        match self.store.as_ref().map(|store| store.scope) {
+            Some(Scope::User) => "user",
+            Some(Scope::Machine) => "machine",
+            None => "nodes",
+        }
+    }
+
     /// True if the user has named these nodes, or this store.
     pub(crate) fn is_named(&self, given: &Global) -> bool {
         Inherited::by(given).is_none() && self.store.as_ref().is_none_or(|store| store.scope != Scope::User)
@@ -384,16 +373,6 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Returns whether the restart guard is on. `None` means the default, which depends on the nodes.
-pub(crate) fn restart_guard(given: &Global) -> Result<Option<bool>, Failure> {
-    let switch = match given.restart_guard {
-        None => switch_from_environment(RESTART_GUARD)?
-            .or_else(|| Inherited::by(given).and_then(|inherited| inherited.restart_guard)),
-        given => given,
-    };
-    Ok(switch.map(|switch| switch == Switch::On))
-}
-
 /// The command line overrides the environment, and the environment the file. Contradictory variables are an error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
@@ -427,7 +406,7 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     let is_users = |variable: &str| inherited != Some(variable) && inherited::is_set(variable);
     if !is_users(NODES)
         && !is_users(MACHINE)
-        && let Some(file) = NodesFile::find()
+        && let Some(mut file) = NodesFile::find()
     {
         return Ok(Nodes::Urls(file.read()?, Source::File(file)));
     }
@@ -517,24 +496,6 @@ fn machine_from_environment() -> Result<bool, Failure> {
         Some("1") => Ok(true),
         Some(value) => Err(Failure::usage(format!("{MACHINE} is {value:?}; it must be 1 or 0"))),
     }
-}
-
-/// Returns the longest expiry of any client, from the command line or else from the environment.
-pub(crate) fn max_expiry(given: &Global) -> Result<Option<Duration>, Failure> {
-    if given.max_expiry.is_some() {
-        return Ok(given.max_expiry);
-    }
-    let Some(value) = variables::read(MAX_EXPIRY) else {
-        return Ok(Inherited::by(given).and_then(|inherited| inherited.max_expiry));
-    };
-    let parsed = duration::parse(&value);
-    parsed.map(Some).map_err(|error| Failure::usage(format!("{MAX_EXPIRY}: {error}")))
-}
-
-fn switch_from_environment(variable: &str) -> Result<Option<Switch>, Failure> {
-    let Some(value) = variables::read(variable) else { return Ok(None) };
-    let switch = Switch::from_str(&value, true).ok();
-    switch.map(Some).ok_or_else(|| Failure::usage(format!("{variable} is {value:?}; it must be on or off")))
 }
 
 /// Each lock sends a request to every node, and each node needs a file descriptor.

@@ -9,47 +9,64 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use redsync::node::redacted;
 use redsync::redis::{Finding, Severity};
 
 use crate::report::Failure;
-use crate::store::node_list;
-use crate::text::lease_text::decoded;
+use crate::store::node_list::{self, is_quote};
+use crate::store::origin::Origin;
+use crate::store::settings::{self, Settings};
+use crate::text::lease_text::{bare, decoded};
 use crate::text::names::for_shell;
 use crate::text::variables;
 
-/// A file with one address on each line.
+/// A file with one address or one setting on each line.
 pub(crate) struct NodesFile {
     pub(crate) path: PathBuf,
+    /// Empty until [`read`](Self::read).
+    pub(crate) settings: Settings,
 }
+
+/// The addresses of a file, each with the number of its line, and its settings.
+type Contents = (Vec<(usize, String)>, Settings);
 
 impl NodesFile {
     /// Returns the file that redsync has to read if nothing else names the nodes.
     pub(crate) fn find() -> Option<Self> {
+        let at = |path: PathBuf| Self { path, settings: Settings::default() };
         match env::var_os(VARIABLE) {
             Some(path) => {
                 // The name of a file may end in a blank or a quote.
                 let is_exact = path.to_str().is_none() || Path::new(&path).exists();
                 let path = if is_exact { path } else { variables::read(VARIABLE).unwrap_or_default().into() };
-                (path != "none").then(|| Self { path: path.into() })
+                (path != "none").then(|| at(path.into()))
             }
-            None => may_exist(Path::new(DEFAULT)).then(|| Self { path: DEFAULT.into() }),
+            None => may_exist(Path::new(DEFAULT)).then(|| at(DEFAULT.into())),
         }
     }
 
-    /// Returns the addresses, at least one. An error quotes nothing from the file.
-    pub(crate) fn read(&self) -> Result<Vec<String>, Failure> {
-        Ok(self.numbered()?.into_iter().map(|(_, address)| address).collect())
+    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults do not matter.
+    pub(crate) fn naming(urls: &[String]) -> Option<Self> {
+        let origin = |urls: &[String]| Origin::of(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>());
+        let mut file = Self::find().filter(|file| file.path.is_file())?;
+        (origin(&file.read().ok()?) == origin(urls)).then_some(file)
+    }
+
+    /// Reads the settings, and returns the addresses, at least one. An error quotes nothing from the file.
+    pub(crate) fn read(&mut self) -> Result<Vec<String>, Failure> {
+        let (addresses, settings) = self.contents()?;
+        self.settings = settings;
+        Ok(addresses.into_iter().map(|(_, address)| address).collect())
     }
 
     /// The number of the first line with an address that `is_wanted`.
     pub(crate) fn first_line_with(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
         // A second reading of a pipe would wait for its writer.
-        let addresses = self.path.is_file().then(|| self.numbered().ok())??;
+        let (addresses, _) = self.path.is_file().then(|| self.contents().ok())??;
         addresses.into_iter().find(|(_, address)| is_wanted(address)).map(|(line, _)| line)
     }
 
-    /// The addresses, each with the number of its line.
-    fn numbered(&self) -> Result<Vec<(usize, String)>, Failure> {
+    fn contents(&self) -> Result<Contents, Failure> {
         let path = self.path.to_string_lossy();
         let mut bytes = Vec::new();
         if let Err(error) =
@@ -66,7 +83,7 @@ impl NodesFile {
                 _ => format!("cannot read the nodes in {path}: {error}"),
             }));
         }
-        addresses(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
+        parse(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
     }
 
     /// Returns a warning if all users can read this file, and one of its `urls` has a password.
@@ -84,7 +101,7 @@ impl NodesFile {
     }
 }
 
-/// True if `url` has a password before its `@`, or in a parameter.
+/// True if `url` has a password before its `@`, or in a parameter. A lone word there may be a user.
 fn has_password(url: &str) -> bool {
     let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());
     let login = authority.and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
@@ -106,13 +123,13 @@ fn may_exist(path: &Path) -> bool {
     }
 }
 
-fn addresses(bytes: &[u8]) -> Result<Vec<(usize, String)>, String> {
+fn parse(bytes: &[u8]) -> Result<Contents, String> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(format!("it is longer than {} KiB, so it is no list of nodes", MAX_BYTES / 1024));
     }
     // A comment may be in any encoding.
     let text = decoded(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
-    let mut addresses = Vec::new();
+    let (mut addresses, mut settings) = (Vec::new(), Settings::default());
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
         let before = marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
@@ -128,13 +145,49 @@ fn addresses(bytes: &[u8]) -> Result<Vec<(usize, String)>, String> {
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
         }
-        let found = node_list::split(line).map_err(|reason| format!("line {number}: {reason}"))?;
+        let at_line = |reason: &str| format!("line {number}: {reason}");
+        if let Some(setting) = setting_in(line).map_err(|reason| at_line(&reason))? {
+            if settings.clone().or(&setting) != setting.clone().or(&settings) {
+                return Err(at_line("an earlier line has another value for this setting; keep one of them"));
+            }
+            settings = settings.or(&setting);
+            continue;
+        }
+        let found = node_list::split(line).map_err(at_line)?;
         addresses.extend(found.into_iter().map(|address| (number, address.to_owned())));
     }
     if addresses.is_empty() {
         return Err("it names no node; write one URL on each line, such as redis://HOST".to_owned());
     }
-    Ok(addresses)
+    Ok((addresses, settings))
+}
+
+/// Returns the setting in a line such as `REDSYNC_PREFIX=prod:`, or `None` for any other line.
+///
+/// Versions without settings take such a line for an invalid address, so they refuse the file.
+fn setting_in(line: &str) -> Result<Option<Settings>, String> {
+    let line = line.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+    let line = line.strip_prefix("export ").map_or(line, str::trim_start);
+    let Some((word, rest)) = line.find(['=', ' ', '\t']).map(|at| line.split_at(at)) else { return Ok(None) };
+    // Also recognizes other spellings, such as that of the option, in order to name the right one.
+    let meant = bare(word).trim_start_matches('-').replace('-', "_").to_ascii_uppercase();
+    let is_meant = |name: &&str| *name == meant || name.strip_prefix("REDSYNC_") == Some(&meant);
+    let Some(name) = settings::NAMES.into_iter().find(is_meant) else {
+        return match meant.starts_with("REDSYNC_") && meant != node_list::NODES && rest.starts_with('=') {
+            true => Err(format!("it is no setting of this file; use {}", settings::NAMES.join(", "))),
+            false => Ok(None),
+        };
+    };
+    let Some(value) = rest.trim_start().strip_prefix('=').filter(|_| word == name).map(str::trim) else {
+        return Err(format!("it is neither a URL nor a setting; write {name}=VALUE"));
+    };
+    let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
+    if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
+        return Err(format!("the value of {name} has a blank or an open quote; put all of it into quotes"));
+    }
+    let mut setting = Settings::default();
+    setting.set(name, bare(value)).map_err(|reason| format!("{name}: {reason}"))?;
+    Ok(Some(setting))
 }
 
 pub(crate) const VARIABLE: &str = "REDSYNC_NODES_FILE";

@@ -8,12 +8,11 @@ use std::env;
 use crate::cli::Global;
 use crate::text::variables;
 
-const VARIABLE: &str = "REDSYNC_PREFIX";
+pub(crate) const VARIABLE: &str = "REDSYNC_PREFIX";
 const INHERITED: &str = "REDSYNC_INHERITED_PREFIX";
 
-/// Empty if there is none.
-pub(crate) fn of(given: &Global) -> String {
-    own(given).or_else(inherited).unwrap_or_default()
+pub(crate) fn of(given: &Global) -> Option<String> {
+    own(given).or_else(inherited)
 }
 
 /// The prefix that the user has chosen for this very command.

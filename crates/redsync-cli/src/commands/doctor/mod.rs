@@ -19,19 +19,21 @@ use tokio::task::JoinSet;
 use crate::cli::Global;
 use crate::commands::doctor::checkup::{Checkup, Target, finding_in_json, finding_in_text};
 use crate::exit::Exit;
-use crate::report::{Failure, Report};
+use crate::report::{Failure, Report, millis};
 use crate::store::nodes::{self, Nodes, Source};
+use crate::store::settings::Settings;
 
 pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
     let named = nodes::nodes(given)?;
     let source = if let Nodes::Urls(_, source) = &named { Some(source.to_string()) } else { None };
+    let settings = Settings::of(given, &named, report)?;
     let targets = Target::all(&named, report)?;
     // The same defaults as for a lock.
     let may_fail_over = targets.iter().any(Target::may_fail_over);
-    let restart_guard = nodes::restart_guard(given)?.unwrap_or(targets.len() > 1 || may_fail_over);
+    let restart_guard = settings.restart_guard.unwrap_or(targets.len() > 1 || may_fail_over);
     // The expiry of the next client is unknown. Assumes the default.
     let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
-    let max_expiry = nodes::max_expiry(given)?.or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
+    let max_expiry = settings.max_expiry.or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
     let max_expiry = max_expiry.map(Expiry::new).transpose().map_err(Error::from)?;
     let check = |(number, target): (usize, Target)| async move {
         (number, target.check(expiry, max_expiry, restart_guard).await)
@@ -57,13 +59,21 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     }
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || exit != Exit::Success {
-        let heading = source.as_ref().map(|source| format!("nodes from {source}\n")).unwrap_or_default();
+        let heading =
+            source.iter().map(|source| format!("nodes from {source}")).chain(settings.summary(&named));
+        let heading: String = heading.map(|line| line + "\n").collect();
         let text = heading + &in_text(&nodes, &this_machine, &verdict, report.quiet);
         report.result(text, || {
             json!({
                 "can_lock": matches!(exit, Exit::Success | Exit::Failure),
                 "message": verdict,
                 "nodes_from": source,
+                "settings": {
+                    "prefix": settings.prefix,
+                    "restart_guard": settings.restart_guard,
+                    "max_expiry_ms": settings.max_expiry.map(millis),
+                    "confirm_grants": settings.confirm_grants,
+                },
                 "nodes": nodes.iter().map(Checkup::in_json).collect::<Value>(),
                 "findings": this_machine.iter().map(finding_in_json).collect::<Value>(),
             })

@@ -6,26 +6,20 @@
 
 mod credentials;
 mod file_systems;
-#[cfg(target_env = "gnu")]
-mod parent_death_glibc;
-#[cfg(not(target_env = "gnu"))]
-mod parent_death_musl;
 mod processes;
 mod program;
 mod signals;
+mod stand_in;
 
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use rustix::process::{Pid, getpid};
 
 pub(crate) use self::credentials::*;
 pub(crate) use self::file_systems::*;
-#[cfg(target_env = "gnu")]
-pub(crate) use self::parent_death_glibc::*;
-#[cfg(not(target_env = "gnu"))]
-pub(crate) use self::parent_death_musl::*;
 pub(crate) use self::processes::*;
 pub(crate) use self::program::*;
 pub(crate) use self::signals::*;
+pub(crate) use self::stand_in::*;
 
 /// Makes this process the parent of its descendants that lose theirs. Returns false if the system refuses.
 pub(crate) fn become_subreaper() -> bool {
@@ -40,5 +34,5 @@ pub(crate) fn ended_child() -> Option<Pid> {
 
 pub(crate) const HAS_SUBREAPERS: bool = true;
 
-/// True if the kernel signals a command from [`spawn_with_death_signal`] when redsync dies.
+/// True if the kernel signals a command from [`spawn`] when redsync dies.
 pub(crate) const SIGNALS_AT_DEATH: bool = true;

@@ -38,10 +38,11 @@ pub(crate) fn listed_children(parent: Pid) -> Vec<Process> {
 }
 
 /// The children of this process's main thread, with zombies. `None` if the kernel has no such list.
-pub(crate) fn own_listed_children() -> Option<Vec<Process>> {
+pub(crate) fn own_listed_children() -> Option<Vec<Pid>> {
     let own = getpid().as_raw_nonzero();
     let pids = fs::read_to_string(format!("/proc/{own}/task/{own}/children")).ok()?;
-    shows_any_process().then(|| pids.split_ascii_whitespace().filter_map(numbered).collect())
+    let pids = pids.split_ascii_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+    shows_any_process().then(|| pids.collect())
 }
 
 /// True if /proc shows this PID namespace.

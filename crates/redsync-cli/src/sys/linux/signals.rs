@@ -18,6 +18,11 @@ pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
     IGNORED.contains(signal)
 }
 
+/// True if a SIGINT with this `si_code` is known to come from a key, and not from kill(2).
+pub(crate) const fn is_from_terminal(code: i32) -> bool {
+    code == nix::libc::SI_KERNEL
+}
+
 /// True if the process is known to have a handler for SIGTERM.
 pub(crate) fn handles_sigterm(pid: Pid) -> bool {
     SignalSet::of(pid.as_raw_nonzero(), "SigCgt").contains(Signal::TERM)

@@ -19,7 +19,7 @@ pub(crate) use self::file_systems::*;
 pub(crate) use self::processes::*;
 pub(crate) use self::signals::*;
 
-pub(crate) fn spawn_with_death_signal(command: Command, _name: &OsStr) -> io::Result<Child> {
+pub(crate) fn spawn(command: Command, _name: &OsStr, _dies_with_redsync: bool) -> io::Result<Child> {
     tokio::process::Command::from(command).spawn()
 }
 

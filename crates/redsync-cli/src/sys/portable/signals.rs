@@ -24,7 +24,7 @@ pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
 /// signals, and POSIX forbids it to trap them. So the signals whose traps do not fire are the ignored ones.
 fn query_shell_for_ignored() -> Option<Vec<Signal>> {
     const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done; echo end"#;
-    const SIGNALS: [(Signal, &str); 7] = [
+    const SIGNALS: [(Signal, &str); 8] = [
         (Signal::HUP, "HUP"),
         (Signal::INT, "INT"),
         (Signal::QUIT, "QUIT"),
@@ -32,6 +32,7 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
         (Signal::USR1, "USR1"),
         (Signal::USR2, "USR2"),
         (Signal::TSTP, "TSTP"),
+        (Signal::WINCH, "WINCH"),
     ];
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", SCRIPT, "sh"]).args(SIGNALS.map(|(_, name)| name)).env_clear().process_group(0);
@@ -42,6 +43,11 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
     let trapped = trapped?.ok().filter(|trapped| trapped.ends_with("end\n"))?;
     let ignored = SIGNALS.into_iter().filter(|(_, name)| !trapped.lines().any(|line| line == *name));
     Some(ignored.map(|(signal, _)| signal).collect())
+}
+
+/// macOS describes a key's signal as it does one from kill(2).
+pub(crate) const fn is_from_terminal(_code: i32) -> bool {
+    false
 }
 
 pub(crate) const fn handles_sigterm(_pid: Pid) -> bool {

@@ -148,6 +148,13 @@ impl RedisNode {
         Self::open_with(url, None)
     }
 
+    /// The files with passwords that `url` names. Only the command needs this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn password_files(url: &str) -> Vec<std::path::PathBuf> {
+        crate::node::url::read(url).map(|url| address::password_files(&url)).unwrap_or_default()
+    }
+
     /// As [`open`](Self::open). `credentials` gives user and password in place of the URL.
     pub(crate) fn open_with(url: &str, credentials: Option<&CredentialsFn>) -> Result<Self, InvalidUrl> {
         let url = &*crate::node::url::read(url)?;

@@ -1,7 +1,7 @@
 //! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover settings. The URL's
 //! syntax is parsed in `node::server_url`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 #[cfg(feature = "tls")]
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +85,13 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
         Ok(Address { target, login, account, label, failover, replicas })
     };
     read().map_err(|reason: String| InvalidUrl::new(text, reason))
+}
+
+/// The files with passwords that a URL names.
+pub(crate) fn password_files(text: &str) -> Vec<PathBuf> {
+    let Ok(url) = ServerUrl::read(text) else { return Vec::new() };
+    let files = [Setting::PasswordFile, Setting::SentinelPasswordFile].map(|file| url.settings.value(file));
+    files.into_iter().flatten().map(Into::into).collect()
 }
 
 /// The seed servers of a cluster, and the login for all its members.

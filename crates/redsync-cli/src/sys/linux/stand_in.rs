@@ -1,9 +1,11 @@
-//! Makes the command die with redsync: an intermediate process requests the parent-death signal, and then executes the
-//! command. `process-wrap`, which needs no such process, compiles only for glibc.
+//! Starts the command, if need be through an intermediate process that prepares itself and then executes it.
+//!
+//! That process puts its own pid into systemd's variables. With musl, it also requests the parent-death signal:
+//! `process-wrap`, which does that between fork(2) and exec(2), compiles only for glibc.
 //!
 //! The intermediate process is this program. Its stdin is a socket, over which it receives the command's real stdin. A
 //! successful exec(2) closes the socket; after a failed one, the process writes the error code to it. So a start fails in
-//! the same way as with glibc.
+//! the same way as without it.
 
 use std::env;
 use std::ffi::OsStr;
@@ -26,15 +28,19 @@ use tokio::process::{self, Child};
 
 use super::program::this_program;
 
-/// Starts `command` as `name` in a group of its own. It gets SIGTERM from the kernel if this thread dies.
-pub(crate) fn spawn_with_death_signal(command: Command, name: &OsStr) -> io::Result<Child> {
-    let Some(program) = this_program().or_else(started_file) else {
-        return process::Command::from(command).spawn();
+/// Starts `command` as `name` in a group of its own. If it `dies_with_redsync`, it gets SIGTERM from the kernel
+/// when this thread dies.
+pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> io::Result<Child> {
+    let own = getpid().as_raw_nonzero().to_string();
+    let is_needed =
+        dies_with_redsync && !cfg!(target_env = "gnu") || variables_naming(own.as_ref()).next().is_some();
+    let Some(program) = is_needed.then(|| this_program().or_else(started_file)).flatten() else {
+        return spawn_directly(command, dies_with_redsync);
     };
     let (mut socket, other_end) = UnixStream::pair()?;
     send_stdin(&socket)?;
     let mut stand_in = process::Command::new(program);
-    stand_in.arg0("redsync").arg(ARGUMENT).arg(getpid().as_raw_nonzero().to_string());
+    stand_in.arg0("redsync").arg(ARGUMENT).arg(own).arg(dies_with_redsync.to_string());
     stand_in.arg(command.get_program()).arg(name).args(command.get_args());
     for (variable, value) in command.get_envs() {
         match value {
@@ -44,7 +50,7 @@ pub(crate) fn spawn_with_death_signal(command: Command, name: &OsStr) -> io::Res
     }
     let Ok(child) = stand_in.stdin(OwnedFd::from(other_end)).process_group(0).spawn() else {
         // This program cannot start itself, as under an emulator. That is no fault of the command.
-        return process::Command::from(command).spawn();
+        return spawn_directly(command, dies_with_redsync);
     };
     // Closes this process's copy of the other end.
     drop(stand_in);
@@ -55,7 +61,28 @@ pub(crate) fn spawn_with_death_signal(command: Command, name: &OsStr) -> io::Res
     }
 }
 
-/// Does not return if [`spawn_with_death_signal`] has started this process.
+#[cfg(target_env = "gnu")]
+fn spawn_directly(mut command: Command, dies_with_redsync: bool) -> io::Result<Child> {
+    use process_wrap::std::{CommandWrap, CommandWrapper, PropagateThreadDeath};
+    if dies_with_redsync {
+        PropagateThreadDeath::default().pre_spawn(&mut command, &CommandWrap::from(Command::new("")))?;
+    }
+    process::Command::from(command).spawn()
+}
+
+#[cfg(not(target_env = "gnu"))]
+fn spawn_directly(command: Command, _dies_with_redsync: bool) -> io::Result<Child> {
+    process::Command::from(command).spawn()
+}
+
+/// The variables by which systemd gives its sockets and its watchdog to the process `pid`, and to no other.
+fn variables_naming(pid: &OsStr) -> impl Iterator<Item = &'static str> {
+    ["LISTEN_PID", "WATCHDOG_PID"]
+        .into_iter()
+        .filter(move |name| env::var_os(name).is_some_and(|it| it == pid))
+}
+
+/// Does not return if [`spawn`] has started this process.
 pub(crate) fn become_command_if_asked() {
     if env::args_os().nth(1).is_none_or(|word| word != ARGUMENT) {
         return;
@@ -71,16 +98,28 @@ pub(crate) fn become_command_if_asked() {
 /// Returns only if that fails.
 fn become_command(socket: &UnixStream) -> io::Result<()> {
     let words: Vec<_> = env::args_os().skip(2).collect();
-    let [redsync, program, name, arguments @ ..] = &words[..] else { return Err(Errno::INVAL.into()) };
-    set_parent_process_death_signal(Some(Signal::TERM))?;
+    let [redsync, dies_with_redsync, program, name, arguments @ ..] = &words[..] else {
+        return Err(Errno::INVAL.into());
+    };
+    if dies_with_redsync == "true" {
+        set_parent_process_death_signal(Some(Signal::TERM))?;
+    }
     // redsync may have died before the request. A parent in another PID namespace has no number.
     if getppid().is_some_and(|parent| *redsync != *parent.as_raw_nonzero().to_string()) {
         return Err(Errno::CANCELED.into());
     }
-    let error = Command::new(program).arg0(name).args(arguments).stdin(receive_stdin(socket)?).exec();
+    let command = |program: &OsStr| {
+        let mut command = Command::new(program);
+        for variable in variables_naming(redsync) {
+            // Since version 258, systemd names the process a second time, in a way that cannot be passed on.
+            command.env(variable, getpid().as_raw_nonzero().to_string()).env_remove("LISTEN_PIDFDID");
+        }
+        command
+    };
+    let error = command(program).arg0(name).args(arguments).stdin(receive_stdin(socket)?).exec();
     // A script without `#!`. The execvp(3) of glibc does this by itself.
     if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
-        let _ = Command::new("/bin/sh").arg(program).args(arguments).exec();
+        let _ = command("/bin/sh".as_ref()).arg(program).args(arguments).exec();
     }
     Err(error)
 }

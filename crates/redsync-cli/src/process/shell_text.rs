@@ -1,0 +1,59 @@
+//! Detects shell text that does not do under `sh` what it does under bash, and so escapes its lock.
+
+use std::ffi::OsString;
+use std::fs;
+
+use crate::process::setuid::find_in_path;
+use crate::report::Report;
+use crate::store::risks;
+
+/// Warns of `&>` in `sh -c TEXT`. dash reads `job &>log` as `job & >log`, and exits while the job runs.
+pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
+    let [shell, option, text, ..] = command else { return };
+    let text = text.to_string_lossy();
+    let is_dash = || {
+        let file = find_in_path(shell).and_then(|file| fs::canonicalize(file).ok());
+        file.is_some_and(|file| file.ends_with("dash"))
+    };
+    if option == "-c" && has_unquoted_redirection(&text) && is_dash() {
+        let message = "sh reads `&>` as `& >`, so that job goes on in the background, without the lock; \
+                       write `>FILE 2>&1`";
+        risks::report("background", &text, &[message.to_owned()], report);
+    }
+}
+
+/// True if `&>` stands outside of quotes and comments.
+fn has_unquoted_redirection(text: &str) -> bool {
+    let (mut characters, mut quote, mut last) = (text.chars(), None, ' ');
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            (Some(open), _) if character == open => quote = None,
+            (None | Some('"'), '\\') => _ = characters.next(),
+            (None, '\'' | '"') => quote = Some(character),
+            (None, '#') if last.is_whitespace() => _ = characters.find(|next| *next == '\n'),
+            // `a &&>file` is "and".
+            (None, '&') if last != '&' && characters.as_str().starts_with('>') => return true,
+            _ => {}
+        }
+        last = character;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_unquoted_redirection;
+
+    #[test]
+    fn only_a_redirection_that_the_shell_reads_counts() {
+        for text in ["job &>log", "job &>>log; next", "'a b' \"c\\\"\"&> log", "a # it's\nb &>log", "a#b &>c"]
+        {
+            assert!(has_unquoted_redirection(text), "{text}");
+        }
+        for text in
+            ["job >log 2>&1", "bash -c 'job &>log'", "echo \"&>\"", "echo \\&>log", "a &&>b", "a # &>"]
+        {
+            assert!(!has_unquoted_redirection(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Waits for the command to end, and after a signal for the rest of its work. Meanwhile, it forwards signals,
+//! and ends the command if the lock is about to expire.
+
+use std::cell::Cell;
+use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+use crate::process::child::Child;
+use crate::process::group::listed;
+use crate::process::job_control::{Action, Cause, Job};
+use crate::process::run_lock::{RunLock, cause, until_left};
+use crate::process::signals::Signals;
+use crate::process::terminate::{Termination, TerminationResult, terminate};
+use crate::process::tree::Tree;
+use crate::report::Failure;
+
+/// How the command ended.
+pub(crate) enum Ended {
+    ByItself(ExitStatus),
+    /// By itself, after its lock was lost. redsync has warned already.
+    WithoutLock(ExitStatus),
+    /// redsync ended it, because the lock was lost or about to expire.
+    ByRedsync(Termination),
+}
+
+impl Ended {
+    /// True if the command ended by itself, with success.
+    pub(crate) fn is_success(&self) -> bool {
+        matches!(self, Self::ByItself(status) | Self::WithoutLock(status) if status.success())
+    }
+}
+
+/// Returns when the lock may be released.
+pub(crate) async fn supervise(
+    mut child: Child,
+    job: &mut Job,
+    held: &RunLock<'_>,
+    signals: &mut Signals,
+) -> Result<Ended, Failure> {
+    let has_warned = Cell::new(false);
+    let ended = |status| if has_warned.get() { Ended::WithoutLock(status) } else { Ended::ByItself(status) };
+    let mut supervisor = Supervisor { job, held, signals, chores: chores(held, &has_warned) };
+
+    let Some(status) = supervisor.while_held(child.ended()).await else {
+        // The command may have ended by itself while redsync stalled. Death by SIGKILL does not count, because
+        // the watchdog may have sent it.
+        return match child.status().filter(|status| status.signal() != Some(Signal::KILL.as_raw())) {
+            Some(status) => {
+                supervisor.job.ended(status);
+                supervisor.terminate_rest(child, status).await
+            }
+            None => supervisor.terminate(child).await,
+        };
+    };
+    let status = status?;
+    let cause = supervisor.job.ended(status);
+    if let Some(Cause::Terminal { signal, is_ctrl_c }) = cause {
+        supervisor.signals.record(signal, is_ctrl_c);
+    }
+    // `lead` does not wait for left-over processes: they could keep the lock for ever, while no leader works.
+    if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
+        return supervisor.terminate_rest(child, status).await;
+    }
+    if cause.is_none() {
+        return Ok(ended(status));
+    }
+
+    // SAFETY RULE (protocol §11): a signal may end a script at once, while its children still clean up. The
+    // lock stays held until all of the work has ended.
+    supervisor.job.wake_rest(!held.watchdog.is_overdue());
+    let rest = wait_for_rest(supervisor.job.work(), supervisor.job.has_terminal(), held);
+    match supervisor.while_held(rest).await {
+        Some(()) => Ok(ended(status)),
+        None => supervisor.terminate(child).await,
+    }
+}
+
+struct Supervisor<'a> {
+    job: &'a mut Job,
+    held: &'a RunLock<'a>,
+    signals: &'a mut Signals,
+    chores: FuturesUnordered<Chore<'a>>,
+}
+
+/// Something that goes on beside the command. It may end with a signal for the command.
+type Chore<'a> = LocalBoxFuture<'a, Option<Signal>>;
+
+impl Supervisor<'_> {
+    /// Waits for `event`. Returns `None` if the command has to end first, because its lock does.
+    async fn while_held<T>(&mut self, event: impl Future<Output = T>) -> Option<T> {
+        let (held, mut event) = (self.held, pin!(event));
+        loop {
+            tokio::select! {
+                biased;
+                // First, because the watchdog may have stopped or killed the command.
+                () = held.watchdog.overdue() => self.resume().await?,
+                result = &mut event => return Some(result),
+                signal = self.signals.next() => {
+                    self.job.forward(signal);
+                    if signal == Signal::TERM {
+                        held.watchdog.send_terminated();
+                    }
+                }
+                action = self.job.next() => self.stop_or_continue(action).await?,
+                () = until_left(held.guards, held.margins.terminate), if held.ends_command => return None,
+                Some(signal) = self.chores.next() => signal.into_iter().for_each(|it| self.job.notify(it)),
+            }
+        }
+    }
+
+    async fn stop_or_continue(&mut self, action: Action) -> Option<()> {
+        let RunLock { guards, margins, .. } = *self.held;
+        if action == Action::Stop {
+            self.job.stop(until_left(guards, margins.terminate)).await;
+        }
+        self.resume().await?;
+        if self.held.may_extend() {
+            // The extension shows early whether the lock is lost. The guards record its result.
+            self.chores.push(Box::pin(guards.extend().map(|_| None)));
+        }
+        Some(())
+    }
+
+    /// Continues the command after redsync was stopped or stalled. Returns `None` if the lock does not allow
+    /// that: nothing renewed it meanwhile.
+    async fn resume(&mut self) -> Option<()> {
+        let held = self.held;
+        if held.ends_command && !held.lasts_or_extends().await {
+            return None;
+        }
+        held.send_deadline();
+        if held.watchdog.take_missed_deadline() {
+            self.job.expect_watchdog_resume();
+        }
+        self.job.resume();
+        Some(())
+    }
+
+    /// Ends the command because its lock ends.
+    async fn terminate(self, child: Child) -> Result<Ended, Failure> {
+        let (in_time, max_hold) = (self.held.guards.is_valid(), self.held.reached());
+        let result = terminate(child, self.job, self.held, self.signals).await?;
+        Ok(Ended::ByRedsync(Termination { in_time, max_hold, result }))
+    }
+
+    /// Ends the processes that are left after the command itself has ended with `status`.
+    async fn terminate_rest(self, child: Child, status: ExitStatus) -> Result<Ended, Failure> {
+        // Twice, because `is_gone` may miss a process.
+        if (0..2).all(|_| child.tree.is_gone()) {
+            return Ok(Ended::ByItself(status));
+        }
+        Ok(match self.terminate(child).await? {
+            ended @ Ended::ByRedsync(Termination { result: TerminationResult::StillRuns(_), .. }) => ended,
+            _ => Ended::ByItself(status),
+        })
+    }
+}
+
+/// What goes on beside the command from its start. `has_warned` is set at a loss under `--on-lost warn`.
+fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnordered<Chore<'a>> {
+    let RunLock { guards, report, .. } = *held;
+    let chores = FuturesUnordered::<Chore<'a>>::new();
+    chores.push(Box::pin(held.update_watchdog().map(|never| match never {})));
+    if let Some(signal) = held.warn_signal {
+        chores.push(Box::pin(guards.at_risk().map(move |()| Some(signal))));
+    }
+    if let Some(signal) = held.ask_signal {
+        chores.push(Box::pin(async move {
+            report.note("asked", &guards.release_requested().await.to_string());
+            Some(signal)
+        }));
+    }
+    if !held.ends_command {
+        chores.push(Box::pin(async move {
+            let lost = guards.lost().await;
+            let name = lost.name();
+            let message = match held.reached().filter(|_| lost.cause().is_none()) {
+                Some(limit) => format!("lock {name:?} reached {limit}; the command continues without it"),
+                None => format!("lock {name:?} was lost; the command continues without it: {}", cause(&lost)),
+            };
+            report.warning("lost", &message);
+            has_warned.set(true);
+            None
+        }));
+    }
+    chores
+}
+
+/// Waits until the rest of the `work` has ended, and names it if that takes long.
+async fn wait_for_rest(work: Tree, has_terminal: bool, held: &RunLock<'_>) {
+    let mut gone = pin!(work.gone());
+    let mut named = Vec::new();
+    while timeout(SLOW_REST, &mut gone).await.is_err() {
+        let rest = work.living();
+        // Again if all that were named have ended, but have left others.
+        if !rest.is_empty() && held.guards.is_valid() && !rest.iter().any(|pid| named.contains(pid)) {
+            let (name, processes) = (held.name, listed(&rest));
+            let keys = if has_terminal { "; Ctrl-C sends SIGTERM, and then SIGKILL" } else { "" };
+            let message = format!("lock {name:?} stays held until the rest of the command has ended");
+            held.report.warning("still_held", &format!("{message}: {processes}{keys}"));
+            named = rest;
+        }
+    }
+}
+
+/// redsync says what it waits for if the rest of a command takes longer than this to end.
+const SLOW_REST: Duration = Duration::from_secs(1);
