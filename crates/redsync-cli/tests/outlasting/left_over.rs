@@ -55,6 +55,7 @@ fn a_daemon_survives_a_crash_of_the_command_without_the_lock() {
 }
 
 #[test]
+#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: inherits its orphans")]
 fn a_daemon_ends_with_sigterm_with_a_hang_up_without_a_terminal_and_with_its_leader() {
     for (subcommand, signal) in [("run", Signal::TERM), ("run", Signal::HUP), ("lead --once", Signal::KILL)] {
         let machine = Machine::new();
@@ -75,6 +76,7 @@ fn a_daemon_ends_with_sigterm_with_a_hang_up_without_a_terminal_and_with_its_lea
 
 /// The script survives the key, but the parent of its worker does not.
 #[test]
+#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: inherits its orphans")]
 fn a_process_that_a_signal_has_made_an_orphan_is_no_daemon() {
     let machine = Machine::new();
     let worker = "trap '' INT; echo $$ > worker; until [ -e done ]; do sleep 0.05; done";
