@@ -37,13 +37,17 @@ pub(crate) fn main() -> ExitCode {
         }
         Err(error) => cli::explain(error),
     };
-    let is_hold = cli.as_ref().is_ok_and(|cli| matches!(cli.command, Command::Hold(_)));
-    let takes_lock = cli.is_ok_and(|mut cli| cli.command.acquire().is_some());
-    match exit {
-        // The exit tells the program to stop its work.
-        Exit::Lost if is_hold => log::flush_unless_full(Duration::ZERO),
+    match (cli.as_ref().map(|cli| &cli.command), exit) {
+        // The exit tells the caller to stop its work, or to begin.
+        (Ok(Command::Hold(_)), Exit::Lost) | (Ok(Command::Lock(_)), Exit::Success) => {
+            log::flush_unless_full(Duration::ZERO);
+        }
         // The caller may read stderr only after the exit, or never.
-        _ if takes_lock && !exit.is_error() => log::flush_unless_full(LOG_PATIENCE),
+        (Ok(command), _)
+            if !exit.is_error() && (command.run().is_some() || matches!(command, Command::Hold(_))) =>
+        {
+            log::flush_unless_full(LOG_PATIENCE);
+        }
         _ => log::flush(),
     }
     if exit == Exit::CtrlC {

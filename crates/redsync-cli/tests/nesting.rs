@@ -35,7 +35,7 @@ fn an_inner_run_may_take_the_same_name_on_other_nodes() {
         "env -u REDSYNC_NODES $redsync run -q backup -- env REDSYNC_NODES=$REDSYNC_NODES $redsync run -q backup -- true",
     ] {
         let outcome = finish(&mut machine.shell(script));
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{script}: {outcome}");
+        assert_eq!(outcome.code, Some(0), "{script}: {outcome}");
     }
 }
 

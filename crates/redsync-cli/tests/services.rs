@@ -12,9 +12,9 @@ use crate::terminal::Terminal;
 /// A master and a worker, each of which records its signals. The master ends at QUIT, the worker at TERM.
 const MASTER: &str =
     "for s in HUP INT USR1 USR2 TERM WINCH; do trap \"echo $s >> master\" $s; done; trap exit QUIT
-    env --default-signal sh work & while :; do sleep 0.02 & wait $!; done";
+    env --default-signal sh work & while [ -e work ]; do sleep 0.02 & wait $!; done";
 const WORKER: &str = "for s in HUP INT QUIT USR1 USR2 WINCH; do trap \"echo $s >> worker\" $s; done
-    trap 'echo TERM >> worker; exit' TERM; echo > up; while :; do sleep 0.02; done";
+    trap 'echo TERM >> worker; exit' TERM; echo > up; while [ -e up ]; do sleep 0.02; done";
 
 #[test]
 fn with_the_option_only_the_command_gets_signals_and_the_rest_gets_sigterm_after_its_end() {
@@ -107,10 +107,17 @@ fn the_variables_of_systemd_name_the_command_if_they_named_redsync() {
 fn the_interrupt_key_ends_a_loop_of_bash() {
     let machine = Machine::new();
     let _holder = machine.hold("taken");
-    let mut loops = vec![("job -c 'echo runs; exec sleep 60'", "runs")];
+    let mut loops = vec![
+        ("job -c 'echo runs; exec sleep 60'", "runs"),
+        (
+            "job -c 'trap \"trap \\\"\\\" INT; sleep 0.3; trap - INT; kill -INT $$\" INT; echo runs; sleep 60'",
+            "runs",
+        ),
+    ];
     if cfg!(all(target_os = "linux", not(as_mac))) {
         loops.extend([
             ("job -c 'echo runs; exec sleep 60' < /dev/null", "runs"),
+            ("outer $redsync run job -c 'echo runs; exec sleep 60' < /dev/null", "runs"),
             ("taken true", "waiting for"),
         ]);
     }

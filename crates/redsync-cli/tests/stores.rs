@@ -127,9 +127,9 @@ fn a_lock_that_has_lost_its_nodes_says_so_once() {
         assert_eq!(outcome.code, Some(0), "{outcome}");
         outcome.stderr
     };
-    assert!(run("", "other").contains("on this machine only"), "the first use");
     assert_eq!(run("REDSYNC_NODES=$here", "backup-2026-12-24"), "");
     let note = run("", "-q backup-2026-12-25");
+    assert!(run("", "other").contains("on this machine only"), "the first use without -q");
     assert!(note.contains("is REDSYNC_NODES missing?") && note.contains("locks.db"), "{note}");
     // Two scripts may take the lock in two stores, and cron mails each note.
     for (environment, name) in

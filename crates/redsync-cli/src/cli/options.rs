@@ -131,7 +131,8 @@ pub(crate) struct RunArgs {
     /// --max-hold. The command can then save its state. SIGTERM follows when a sixth is left, unless a later
     /// renewal succeeds. A lock can also be lost without this warning.
     ///
-    /// TERM, INT, QUIT and HUP go to all processes of the command, the others to the command alone.
+    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only. The others go to the command
+    /// alone.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) warn_signal: Option<Signal>,
     /// Forward signals to the command alone, not to its children

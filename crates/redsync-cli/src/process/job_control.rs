@@ -39,6 +39,8 @@ pub(crate) struct Job {
     forwarded: Vec<Signal>,
     /// The last signal that the terminal has sent to the command.
     received: Option<Signal>,
+    /// True if the command's group has got SIGINT, even if the command ignored it then.
+    was_interrupted: bool,
     /// The key that ended the command, until redsync passes it on to its own group.
     key: Option<Signal>,
     /// Until this time, a SIGSTOP of the command is assumed to come from the watchdog, which will continue it.
@@ -88,6 +90,7 @@ impl Job {
             listens_from,
             forwarded: Vec::new(),
             received: None,
+            was_interrupted: false,
             key: None,
             ignores_stop_until: None,
             has_ended: false,
@@ -106,16 +109,20 @@ impl Job {
     }
 
     /// Forwards a signal that redsync has received.
-    pub(crate) fn forward(&mut self, signal: Signal) {
-        let may_be_from_terminal = self.has_terminal() && TERMINAL_SIGNALS.contains(&signal);
-        if TERMINATING.contains(&signal) && !may_be_from_terminal {
-            self.daemons.count_as_work();
-        }
-        let harder = self.escalation.take_if(|_| signal == Signal::INT);
+    pub(crate) fn forward(&mut self, signal: Signal, may_be_ctrl_c: bool) {
+        self.include_daemons_in(signal);
+        let harder = self.escalation.take_if(|_| may_be_ctrl_c);
         if harder.is_some() {
             self.escalation = Some(Signal::KILL);
         }
         self.send(harder.unwrap_or(signal));
+    }
+
+    /// Of the signals that end a job, only those that a terminal may have sent spare the daemons.
+    fn include_daemons_in(&mut self, signal: Signal) {
+        if TERMINATING.contains(&signal) && !(self.has_terminal() && TERMINAL_SIGNALS.contains(&signal)) {
+            self.daemons.count_as_work();
+        }
     }
 
     /// Sends a signal to the processes that it is meant for. Warns about those that redsync may not signal.
@@ -134,11 +141,11 @@ impl Job {
         } else {
             self.command.send(signal);
         }
-        if is_for_command || TERMINATING.contains(&signal) {
+        if TERMINATING.contains(&signal) {
             self.daemons.stop_looking();
-            if !self.forwarded.contains(&signal) {
-                self.forwarded.push(signal);
-            }
+        }
+        if (is_for_command || TERMINATING.contains(&signal)) && !self.forwarded.contains(&signal) {
+            self.forwarded.push(signal);
         }
         if !forbidden.is_empty() {
             let (name, command) = (name(signal), named(&forbidden));
@@ -289,6 +296,8 @@ impl Job {
         let has_listened = self.listener.is_some();
         self.stop_listening();
         self.daemons.stop_looking();
+        // redsync may have missed this signal, and taken the orphans that it made for daemons.
+        fatal.inspect(|signal| self.include_daemons_in(*signal));
         self.has_ended = true;
         let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
         let is_new = |signal: &Signal| TERMINAL_SIGNALS.contains(signal) && !self.forwarded.contains(signal);
@@ -303,7 +312,7 @@ impl Job {
         }
         if let Some(signal) = self.key.or(self.received) {
             // Without a listener, redsync concludes from the command's death, as shells do.
-            let is_ctrl_c = self.key == Some(Signal::INT) && (self.received == self.key || !has_listened);
+            let is_ctrl_c = self.key == Some(Signal::INT) && (self.was_interrupted || !has_listened);
             return Some(Cause::Terminal { signal, is_ctrl_c });
         }
         (status.signal().is_some() || !self.forwarded.is_empty()).then_some(Cause::Signal)
@@ -319,7 +328,7 @@ impl Job {
         if may_run {
             work.send(Signal::CONT);
         }
-        self.escalation = self.has_terminal().then_some(Signal::TERM);
+        self.escalation = Some(Signal::TERM);
     }
 
     /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group would run on.
@@ -333,9 +342,10 @@ impl Job {
     fn relay(&mut self) -> bool {
         let Some(signal) = self.listener.as_ref().and_then(KeyListener::received) else { return false };
         let command = self.command.leader;
+        self.daemons.stop_looking();
+        self.was_interrupted |= signal == Signal::INT;
         // A key at the prompt of a shell is not meant for its background jobs.
         if !sys::ignores(command, signal) && (signal == Signal::HUP || !sys::controls_jobs(command)) {
-            self.daemons.stop_looking();
             self.work().pass_on(signal);
             self.received = Some(signal);
         }

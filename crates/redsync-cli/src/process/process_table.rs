@@ -20,7 +20,7 @@ impl Process {
     /// The same, but reads only the children whose pid `is_wanted`.
     pub(crate) fn own_children_with(is_wanted: impl Fn(Pid) -> bool) -> Vec<Self> {
         let own = Some(getpid());
-        match sys::own_listed_children() {
+        match sys::children_of_main_thread(getpid()) {
             Some(pids) => pids.into_iter().filter(|pid| is_wanted(*pid)).filter_map(Self::of).collect(),
             None => {
                 sys::all_processes().filter(|other| other.parent == own && is_wanted(other.pid)).collect()

@@ -15,7 +15,8 @@ pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
         let file = find_in_path(shell).and_then(|file| fs::canonicalize(file).ok());
         file.is_some_and(|file| file.ends_with("dash"))
     };
-    if option == "-c" && has_unquoted_redirection(&text) && is_dash() {
+    let takes_text = option.to_str().is_some_and(|option| option.starts_with('-') && option.ends_with('c'));
+    if takes_text && has_unquoted_redirection(&text) && is_dash() {
         let message = "sh reads `&>` as `& >`, so that job goes on in the background, without the lock; \
                        write `>FILE 2>&1`";
         risks::report("background", &text, &[message.to_owned()], report);
@@ -31,6 +32,8 @@ fn has_unquoted_redirection(text: &str) -> bool {
             (None | Some('"'), '\\') => _ = characters.next(),
             (None, '\'' | '"') => quote = Some(character),
             (None, '#') if last.is_whitespace() => _ = characters.find(|next| *next == '\n'),
+            // A here-document may contain anything.
+            (None, '<') if last == '<' => return false,
             // `a &&>file` is "and".
             (None, '&') if last != '&' && characters.as_str().starts_with('>') => return true,
             _ => {}
@@ -50,9 +53,15 @@ mod tests {
         {
             assert!(has_unquoted_redirection(text), "{text}");
         }
-        for text in
-            ["job >log 2>&1", "bash -c 'job &>log'", "echo \"&>\"", "echo \\&>log", "a &&>b", "a # &>"]
-        {
+        for text in [
+            "job >log 2>&1",
+            "bash -c 'job &>log'",
+            "echo \"&>\"",
+            "echo \\&>log",
+            "a &&>b",
+            "a # &>",
+            "cat <<END\n&>\nEND",
+        ] {
             assert!(!has_unquoted_redirection(text), "{text}");
         }
     }

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Signal, getpid};
+use rustix::process::{Signal, getpid, getppid};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
@@ -81,11 +81,23 @@ impl Signals {
         self.requests_exit
     }
 
+    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not from kill(2).
+    pub(crate) fn may_be_ctrl_c(&mut self, signal: Signal) -> bool {
+        let (Signal::INT, Some(interrupts)) = (signal, &mut self.interrupts) else { return false };
+        let senders: Vec<_> =
+            interrupts.pending().map(|sender| sys::is_from_terminal(sender.si_code)).collect();
+        self.has_seen_ctrl_c |= senders.contains(&Some(true));
+        senders.iter().any(|is_key| *is_key != Some(false))
+    }
+
     /// Returns [`Exit::CtrlC`] if that is why redsync ends with `exit`.
     pub(crate) fn blame_ctrl_c(&mut self, exit: Exit) -> Exit {
-        let mut senders = self.interrupts.iter_mut().flat_map(SignalsInfo::pending);
-        let is_ctrl_c = self.has_seen_ctrl_c || senders.any(|sender| sys::is_from_terminal(sender.si_code));
-        if is_ctrl_c && exit.signal() == Some(Signal::INT) { Exit::CtrlC } else { exit }
+        self.may_be_ctrl_c(Signal::INT);
+        // A redsync around this one forwards the key by kill(2), and has to see that it was fatal.
+        let is_inner =
+            || getppid().and_then(sys::name_of).is_some_and(|it| Some(it) == sys::name_of(getpid()));
+        let is_ctrl_c = exit.signal() == Some(Signal::INT) && (self.has_seen_ctrl_c || is_inner());
+        if is_ctrl_c { Exit::CtrlC } else { exit }
     }
 
     /// Returns the result of `work`, or fails at once if a signal ends the wait.
@@ -100,10 +112,10 @@ impl Signals {
                 signal = self.next() => signal,
                 outcome = &mut work => return outcome,
             };
-            let is_reload = [Signal::USR1, Signal::USR2].contains(&signal)
-                || signal == Signal::HUP && self.interrupts.is_none();
+            let is_reload = [Signal::HUP, Signal::USR1, Signal::USR2].contains(&signal);
+            let is_hang_up = signal == Signal::HUP && self.interrupts.is_some();
             match self.on_reload {
-                OnReload::Ignore if is_reload => {}
+                OnReload::Ignore if is_reload && !is_hang_up => {}
                 OnReload::EndAndSay if is_reload => {
                     let message = format!(
                         "{} ends this standby, which has no command to forward it to; pass --signal-command-only \

@@ -104,7 +104,7 @@ impl Supervisor<'_> {
                 () = held.watchdog.overdue() => self.resume().await?,
                 result = &mut event => return Some(result),
                 signal = self.signals.next() => {
-                    self.job.forward(signal);
+                    self.job.forward(signal, self.signals.may_be_ctrl_c(signal));
                     if signal == Signal::TERM {
                         held.watchdog.send_terminated();
                     }

@@ -69,7 +69,7 @@ pub(crate) async fn terminate(
                 gone?;
                 break;
             }
-            signal = signals.next() => job.forward(signal),
+            signal = signals.next() => job.forward(signal, signals.may_be_ctrl_c(signal)),
             () = &mut grace, if !is_killed => {
                 tree.group.send_with(&outside, Signal::STOP);
                 // Checked before the signal, because processes may end quickly after it.

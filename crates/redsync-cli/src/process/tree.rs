@@ -85,14 +85,28 @@ impl Tree {
     }
 
     /// The orphans that have left redsync's session. There are none without subreapers.
+    ///
+    /// Includes those of an inner redsync, because they become this one's when it ends.
     pub(crate) fn detached(&self) -> Vec<Identity> {
         let Search::Children { others } = &self.search else { return Vec::new() };
         // Through `nix`, because `rustix` panics if the session's leader is in another PID namespace.
         let session = |pid: Pid| getsid(Some(unistd::Pid::from_raw(pid.as_raw_nonzero().get())));
-        let own = getsid(None);
-        let is_detached = |pid: Pid| pid != self.group.leader && session(pid).is_ok_and(|its| Ok(its) != own);
-        let detached = Process::own_children_with(is_detached).into_iter().map(|child| child.identity());
-        detached.filter(|child| !others.contains(child)).collect()
+        let differ = |one, other| session(one).is_ok_and(|its| Ok(its) != session(other));
+        let mut found =
+            Process::own_children_with(|child| child != self.group.leader && differ(child, getpid()));
+        found.retain(|child| !others.contains(&child.identity()));
+        let mut parents = vec![self.group.leader];
+        for index in 0..SEARCHED_FOR_INNER {
+            let Some(&parent) = parents.get(index) else { break };
+            let children = sys::children_of_main_thread(parent).unwrap_or_default();
+            let detached: Vec<Pid> =
+                children.iter().copied().filter(|child| differ(*child, parent)).collect();
+            if !detached.is_empty() && name_of(parent) == name_of(getpid()) {
+                found.extend(detached.into_iter().filter_map(Process::of));
+            }
+            parents.extend(children);
+        }
+        found.iter().map(Process::identity).collect()
     }
 
     /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside the group.
@@ -216,6 +230,9 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// The limit of the back-off between polls. The release can be late by this much.
 pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);
+
+/// An inner redsync is near the command. A search of all processes would cost too much, twice a second.
+const SEARCHED_FOR_INNER: usize = 8;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 

@@ -21,12 +21,9 @@ pub(crate) fn remember(
     is_prefix_named: bool,
     report: &Report,
 ) {
-    if !fleet.prefix.is_empty() && LocalStore::directory_of_this_user().is_none() {
-        // Creates the directory.
-        let _ = LocalStore::of_this_user(&Report::new(false, true));
-    }
-    // Without this directory, the note at the first use of the user's store serves the same purpose.
-    let Some(directory) = LocalStore::directory_of_this_user() else { return };
+    let created = || Some(LocalStore::of_this_user(&Report::new(false, true)).ok()?.directory().to_owned());
+    let directory = LocalStore::directory_of_this_user().or_else(|| fleet.store().is_none().then(created)?);
+    let Some(directory) = directory else { return };
     for name in names {
         // `backup-2026-12-24` and `backup-2026-12-25` count as one name.
         let job = name.replace(|c: char| c.is_ascii_digit(), "");

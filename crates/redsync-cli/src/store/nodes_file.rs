@@ -183,7 +183,9 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
     };
     let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
     if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
-        return Err(format!("the value of {name} has a blank or an open quote; put all of it into quotes"));
+        return Err(format!(
+            "the value of {name} has a blank or an open quote; put it into quotes, with no blank before a #"
+        ));
     }
     let mut setting = Settings::default();
     setting.set(name, bare(value)).map_err(|reason| format!("{name}: {reason}"))?;

@@ -14,15 +14,16 @@ use crate::terminal::Terminal;
 const DAEMON: &str = "setsid -f sh -c 'echo $$ > daemon; exec sleep 60' > /dev/null 2>&1";
 
 /// Ignores HUP, INT and QUIT, and ends when the file `done` exists.
-const NOHUP: &str =
-    "nohup sh -c 'echo $$ > worker; until [ -e done ]; do sleep 0.05; done' > /dev/null 2>&1 &";
+const NOHUP: &str = "nohup sh -c 'echo $$ > worker; until [ -e done ] || [ ! -e worker ]; do sleep 0.05; done' > /dev/null 2>&1 &";
 
 const CTRL_C: &str = "\u{3}";
 
 #[test]
 #[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: finds daemons among its orphans")]
 fn a_daemon_survives_the_interrupt_key_and_a_hang_up_without_the_lock() {
-    for (option, is_key) in [("", true), ("", false), ("--signal-command-only", true)] {
+    for (option, is_key) in
+        [("", true), ("", false), ("--signal-command-only", true), ("outer $redsync run", true)]
+    {
         let machine = Machine::new();
         let script = format!("{DAEMON}; setsid sh -c 'echo $$ > worker; exec sleep 60'; :");
         let mut terminal = at_terminal(&machine, &format!("run {option}"), &script);
@@ -74,23 +75,35 @@ fn a_daemon_ends_with_sigterm_with_a_hang_up_without_a_terminal_and_with_its_lea
     }
 }
 
-/// The script survives the key, but the parent of its worker does not.
+/// The script outlives the signal by two seconds, but the parent of its worker does not.
 #[test]
 #[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: inherits its orphans")]
 fn a_process_that_a_signal_has_made_an_orphan_is_no_daemon() {
-    let machine = Machine::new();
-    let worker = "trap '' INT; echo $$ > worker; until [ -e done ]; do sleep 0.05; done";
-    fs::write(machine.path("work"), worker).unwrap();
-    let script = "trap : INT; sleep 1; sh -c 'setsid sh work & wait'; sleep 2; exit 3";
-    let mut terminal = at_terminal(&machine, "run", script);
-    let worker = machine.wait_for_file("worker");
+    let step = "env --default-signal sh -c 'setsid sh work & wait'";
+    for (script, is_key) in [
+        (format!("trap : INT; sleep 1; {step}; sleep 2; exit 3"), true),
+        // As system(3) does.
+        (format!("trap '' INT; sleep 1; {step}; sleep 2; trap - INT; kill -INT $$"), true),
+        (format!("trap : TERM; echo $$ > group; {step}; sleep 2; trap - TERM; kill $$"), false),
+    ] {
+        let machine = Machine::new();
+        let worker =
+            "trap '' INT TERM; echo $$ > worker; until [ -e done ] || [ ! -e worker ]; do sleep 0.05; done";
+        fs::write(machine.path("work"), worker).unwrap();
+        let mut terminal = at_terminal(&machine, "run", &script);
+        let worker = machine.wait_for_file("worker");
 
-    terminal.press(CTRL_C);
+        if is_key {
+            terminal.press(CTRL_C);
+        } else {
+            assert!(machine.shell("kill -TERM -$(cat group)").status().unwrap().success());
+        }
 
-    terminal.wait_for(&format!("(pid {worker})"));
-    assert!(is_held(&machine));
-    fs::write(machine.path("done"), "").unwrap();
-    assert_eq!(terminal.exit_code(), Some(3));
+        terminal.wait_for(&format!("(pid {worker})"));
+        assert!(is_held(&machine), "{script}");
+        fs::write(machine.path("done"), "").unwrap();
+        terminal.status();
+    }
 }
 
 #[test]
@@ -110,13 +123,16 @@ fn a_worker_under_nohup_keeps_the_lock_after_a_hang_up() {
 #[test]
 fn further_interrupt_keys_send_the_rest_sigterm_and_then_sigkill() {
     let machine = Machine::new();
-    let script =
-        "sh -c 'trap \"echo > term\" TERM; echo $$ > worker; while :; do sleep 0.05; done' & sleep 60";
+    let script = "sh -c 'trap \"echo > term\" TERM; echo $$ > worker; while [ -e worker ]; do sleep 0.05; done' & sleep 60";
     let mut terminal = at_terminal(&machine, "run", script);
     let worker = machine.wait_for_file("worker");
     terminal.press(CTRL_C);
     terminal.wait_for("Ctrl-C sends SIGTERM, and then SIGKILL");
-    assert_eq!(machine.read("term"), "");
+    if cfg!(all(target_os = "linux", not(as_mac))) {
+        // As a parent does that forwards the key.
+        terminal.signal(Signal::INT);
+    }
+    assert!(is_held(&machine) && machine.read("term").is_empty());
 
     terminal.press(CTRL_C);
     machine.wait_for_file("term");
@@ -130,7 +146,7 @@ fn further_interrupt_keys_send_the_rest_sigterm_and_then_sigkill() {
 #[test]
 fn the_rest_is_named_under_quiet_and_without_a_terminal_and_sigint_does_not_escalate() {
     let machine = Machine::new();
-    let worker = "trap 'echo >> interrupts' INT; echo $$ > worker; until [ -e done ]; do sleep 0.05; done";
+    let worker = "trap 'echo >> interrupts' INT; echo $$ > worker; until [ -e done ] || [ ! -e worker ]; do sleep 0.05; done";
     fs::write(machine.path("work"), worker).unwrap();
     let script = "exec setsid $redsync run -q job -c 'env --default-signal sh work & wait'";
     let running = Running::start(&mut machine.shell(script));

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use redsync::clock::Instant;
 use rustix::param::clock_ticks_per_second;
@@ -37,18 +38,21 @@ pub(crate) fn listed_children(parent: Pid) -> Vec<Process> {
     lists.iter().flat_map(|list| list.split_ascii_whitespace()).filter_map(numbered).collect()
 }
 
-/// The children of this process's main thread, with zombies. `None` if the kernel has no such list.
-pub(crate) fn own_listed_children() -> Option<Vec<Pid>> {
-    let own = getpid().as_raw_nonzero();
-    let pids = fs::read_to_string(format!("/proc/{own}/task/{own}/children")).ok()?;
+/// The children of a process's main thread, with zombies. `None` if the kernel has no such list.
+pub(crate) fn children_of_main_thread(parent: Pid) -> Option<Vec<Pid>> {
+    let parent = parent.as_raw_nonzero();
+    let pids = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
     let pids = pids.split_ascii_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
     shows_any_process().then(|| pids.collect())
 }
 
 /// True if /proc shows this PID namespace.
 pub(crate) fn shows_any_process() -> bool {
-    let own = getpid().as_raw_nonzero().to_string();
-    fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own))
+    static SHOWS: LazyLock<bool> = LazyLock::new(|| {
+        let own = getpid().as_raw_nonzero().to_string();
+        fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own))
+    });
+    *SHOWS
 }
 
 /// True if /proc shows the processes of all users. The mount option `hidepid` hides them.

@@ -18,9 +18,10 @@ pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
     IGNORED.contains(signal)
 }
 
-/// True if a SIGINT with this `si_code` is known to come from a key, and not from kill(2).
-pub(crate) const fn is_from_terminal(code: i32) -> bool {
-    code == nix::libc::SI_KERNEL
+/// Whether a SIGINT with this `si_code` comes from a key, and not from kill(2). `None` if that is unknown.
+#[expect(clippy::unnecessary_wraps, reason = "other systems cannot tell")]
+pub(crate) const fn is_from_terminal(code: i32) -> Option<bool> {
+    Some(code == nix::libc::SI_KERNEL)
 }
 
 /// True if the process is known to have a handler for SIGTERM.

@@ -29,7 +29,7 @@ pub(crate) const fn listed_children(_parent: Pid) -> Vec<Process> {
     Vec::new()
 }
 
-pub(crate) const fn own_listed_children() -> Option<Vec<Pid>> {
+pub(crate) const fn children_of_main_thread(_parent: Pid) -> Option<Vec<Pid>> {
     None
 }
 

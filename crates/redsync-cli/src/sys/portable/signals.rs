@@ -46,8 +46,8 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
 }
 
 /// macOS describes a key's signal as it does one from kill(2).
-pub(crate) const fn is_from_terminal(_code: i32) -> bool {
-    false
+pub(crate) const fn is_from_terminal(_code: i32) -> Option<bool> {
+    None
 }
 
 pub(crate) const fn handles_sigterm(_pid: Pid) -> bool {
