@@ -13,9 +13,10 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use redsync::clock::{Clock, Instant, SystemClock};
 
 use crate::process::process_table::Identity;
+use crate::process::run_lock::{LONGEST_TICK, next_tick};
 use crate::process::tree::Tree;
 
 /// Keeps the list of a command's daemons.
@@ -29,7 +30,7 @@ pub(crate) struct Daemons {
 
 impl Daemons {
     pub(crate) fn of(tree: Tree) -> Self {
-        let next_look = Some(Instant::now() + LOOK_INTERVAL);
+        let next_look = Some(next_tick(LONGEST_TICK));
         Self { tree, daemons: Rc::default(), detached: Vec::new(), next_look }
     }
 
@@ -41,9 +42,11 @@ impl Daemons {
     /// Looks for daemons until [`stop_looking`](Self::stop_looking). Cancel safe.
     pub(crate) async fn look(&mut self) -> Infallible {
         while let Some(next) = self.next_look {
-            sleep_until(next).await;
+            SystemClock.sleep_until(next).await;
             self.daemons.replace(std::mem::replace(&mut self.detached, self.tree.detached()));
-            self.next_look = Some(Instant::now() + LOOK_INTERVAL);
+            let has_new = self.detached.iter().any(|process| !self.daemons.borrow().contains(process));
+            self.next_look =
+                Some(if has_new { SystemClock.now() + SECOND_LOOK } else { next_tick(LONGEST_TICK) });
         }
         pending().await
     }
@@ -60,5 +63,5 @@ impl Daemons {
     }
 }
 
-/// An orphan becomes a daemon after one or two of these. The manual states "a second".
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// The time from the look that finds an orphan to the next. With a tick, that is the manual's "second".
+const SECOND_LOOK: Duration = Duration::from_millis(350);

@@ -79,7 +79,7 @@ impl<'a> RunLock<'a> {
                 self.send_deadline();
             }
             // `until_left` checks at the same interval.
-            SystemClock.sleep_until(SystemClock.now() + self.margins.terminate / 2).await;
+            SystemClock.sleep_until(next_tick(self.margins.terminate / 2)).await;
         }
     }
 
@@ -172,7 +172,7 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
         }
         // The validity shrinks if a node reports that it has no lease, and `lost` fires only when none is left. So this
         // polls, and is late by at most half of the margin.
-        let next_check = now + left.min(margin / 2);
+        let next_check = next_tick(margin / 2).min(now + left);
         tokio::select! {
             biased;
             _ = guards.lost() => return,
@@ -180,6 +180,15 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
         }
     }
 }
+
+/// The next time for a check that is due every `interval`, or more often. All checks use the same times, so an
+/// idle redsync wakes once for all of them.
+pub(crate) fn next_tick(interval: Duration) -> Instant {
+    let interval = u64::try_from(interval.min(LONGEST_TICK).as_nanos()).unwrap_or(u64::MAX).max(1);
+    Instant::from_nanos((SystemClock.now().as_nanos() / interval + 1) * interval)
+}
+
+pub(crate) const LONGEST_TICK: Duration = Duration::from_millis(650);
 
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
 pub(crate) fn cause(lost: &Lost) -> String {

@@ -231,7 +231,7 @@ const POLL: Duration = Duration::from_millis(5);
 /// The limit of the back-off between polls. The release can be late by this much.
 pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);
 
-/// An inner redsync is near the command. A search of all processes would cost too much, twice a second.
+/// An inner redsync is near the command. A search of all processes would cost too much at each look.
 const SEARCHED_FOR_INNER: usize = 8;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
