@@ -12,6 +12,7 @@ use crate::failover::{self, Deployment};
 use crate::once::{self, Once};
 use crate::restart::{self, Restart};
 use crate::rules::Rule;
+use crate::schedule::{self, Schedule};
 use crate::semaphore::{self, Semaphore};
 use crate::several::{self, Several};
 use crate::tries::{self, Tries};
@@ -54,7 +55,8 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let others = [Restart::NAME, Acknowledgement::NAME, Several::NAME, Tries::NAME, AtLeast::NAME]
         .map(|name| (name, true));
     let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, true));
-    let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs);
+    let schedules = schedule::ALL.into_iter().map(|schedule| (schedule.name, true));
+    let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs).chain(schedules);
     all.filter(|(_, is_short)| *is_short || !is_quick).map(|(name, _)| name).collect()
 }
 
@@ -77,6 +79,9 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     }
     if let Some(once) = once::named(name, broken) {
         return Some(run(&once, threads, seed));
+    }
+    if let Some(schedule) = schedule::named(name, broken) {
+        return Some(run(&schedule, threads, seed));
     }
     if let Some(semaphore) = semaphore::named(name, broken) {
         return Some(run(&semaphore, threads, seed));
@@ -187,6 +192,16 @@ impl Searched for Semaphore {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         semaphore::steps(path)
+    }
+}
+
+impl Searched for Schedule {
+    fn title(&self) -> (&'static str, &'static str) {
+        (self.name, self.words)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        schedule::steps(path)
     }
 }
 

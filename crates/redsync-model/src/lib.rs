@@ -36,6 +36,7 @@
 //! | `at_least` | a smaller model: a lock that stays closed after an early release |
 //! | `semaphore` | a smaller model: callers that share a few slots |
 //! | `once` | a smaller model: a job that runs once in each period |
+//! | `schedule` | a smaller model: a job that runs once at each scheduled time |
 //! | `trace`, `check` | running the checker, and printing what it found |
 
 #![cfg(not(test))]
@@ -55,6 +56,7 @@ mod once;
 mod properties;
 mod restart;
 mod rules;
+mod schedule;
 mod semaphore;
 mod several;
 mod step;

@@ -195,6 +195,33 @@ rules! {
         "a client marks a job that has succeeded", "it marks the job before it starts";
     JobsStartWhileHeld, "late-start", in "at-most-once",
         "a job starts while its client holds the lock", "it may start after the lock was lost";
+    // What keeps a scheduled time from running twice.
+    RestartedNodesDoubt, "no-doubt", in "schedule",
+        "a node that started after it could have taken a record is in doubt", "it says that the time has not run";
+    DoubtCoversTheLead, "doubt-from-the-time", in "schedule",
+        "it must have been up since a lead before the time", "it must have been up since the time";
+    OlderRecordsRemoveNoDoubt, "older-record-trusted", in "schedule-short",
+        "a restarted node with an older record is in doubt too", "it says that the time has not run";
+    UptimeFollowsTheRecords, "uptime-before-the-records", in "schedule",
+        "a client reads the uptime after the records", "it reads it before";
+    NodesRefuseEarlyRecords, "early-records", in "schedule-three",
+        "a node takes no record before the lead begins by its clock", "it takes any";
+    CallersShareTheLead, "two-leads", in "schedule-short",
+        "all callers of a time have the same lead", "one has a schedule with longer gaps";
+    DoubtAwaitsAllNodes, "doubt-at-once", in "schedule-three-doubt",
+        "a time runs in doubt only after all nodes have answered", "it runs after a majority has";
+    LaterRunsCoverEarlierTimes, "equal-times-only", in "schedule-late-writes",
+        "a record covers all earlier times", "it covers only its own";
+    RecordsAlternate, "one-record", in "schedule",
+        "a new record takes the place of the older of two", "there is one name, which the writer releases first";
+    LateWritesLeaveLaterRecords, "late-write-wins", in "schedule",
+        "a write leaves the record of a later time", "it replaces that record";
+    RecordsPrecedeOnlyIfAtMostOnce, "recorded-after-the-start", in "schedule-short",
+        "a job that must not run twice is recorded before it starts", "it is recorded after the work";
+    FailuresAreNotRecorded, "failure-recorded", in "schedule",
+        "a job that has failed leaves no record", "it leaves one";
+    TimesStartWhileHeld, "late-scheduled-start", in "schedule-late-writes",
+        "a scheduled job starts while its client holds the lock", "it may start after the lock was lost";
 }
 
 impl Rule {

@@ -1,0 +1,207 @@
+//! A job that runs once at each time of a schedule: when it is due. The caller has the calendar.
+//!
+//! A call belongs to one [`ScheduledTime`]. The job's *run record* on a majority of nodes has the time of the
+//! last run. A node cannot replace a lease in one step, so there are two names for records, and a new record
+//! takes the place of the older one.
+//!
+//! SAFETY RULE (protocol §12): a node takes no record of a time until its own clock is within the
+//! [lead](ScheduledTime::lead) of that time. So a node that has been up since then has seen every run of it,
+//! whatever the callers' clocks say.
+
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+
+use crate::{InvalidOption, JobVote, LockName, Period, Uptime};
+
+/// One time of a schedule: what a call is for, and what a run record says. Times are seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ScheduledTime {
+    /// The time itself, and the id of its run.
+    pub time: u64,
+    /// The next time of the same schedule.
+    pub until: u64,
+    /// A hash of the schedule's text.
+    pub schedule: u32,
+}
+
+/// What a node has under the two [names](ScheduledTime::names) of a job's records.
+pub type ScheduledRuns = [Option<ScheduledTime>; 2];
+
+impl ScheduledTime {
+    /// How far a caller's clock may be ahead of a node's.
+    pub const TOLERANCE: Duration = Duration::from_secs(300);
+
+    const MOST_EARLY: Duration = Duration::from_secs(30);
+
+    /// Servers report their uptime in whole seconds.
+    const LEAST_LEAD: Duration = Duration::from_secs(2);
+
+    /// How long a record lasts after the next time.
+    const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+    /// True if a call at `now`, which is between this time and the next, is an early call for the next.
+    pub fn is_early_for_next(self, now: Duration) -> bool {
+        Duration::from_secs(self.until).saturating_sub(now) <= (self.gap() / 10).min(Self::MOST_EARLY)
+    }
+
+    /// How long before this time a node accepts a run of it.
+    ///
+    /// After its start, a node is in doubt about the times within a lead. A job that runs `at_most_once` loses
+    /// those, so it has a shorter lead if its times are close together.
+    pub fn lead(self, at_most_once: bool) -> Duration {
+        if at_most_once { self.gap().clamp(Self::LEAST_LEAD, Self::TOLERANCE) } else { Self::TOLERANCE }
+    }
+
+    /// How long until a node whose `clock` shows this accepts a run of this time. Zero if it does.
+    pub fn too_early_by(self, clock: Duration, at_most_once: bool) -> Duration {
+        Duration::from_secs(self.time).saturating_sub(clock + self.lead(at_most_once))
+    }
+
+    /// True if a record of this time makes `call` needless.
+    ///
+    /// A machine in another time zone has other times for the same text. It shares the run of this one.
+    pub const fn covers(self, call: Self) -> bool {
+        call.time <= self.time || call.schedule == self.schedule && call.time < self.until
+    }
+
+    /// One node's vote on a call for this time. `None` if that is [too early](Self::too_early_by).
+    ///
+    /// An older record does not show that a restarted node has kept its last writes, so it removes no doubt.
+    pub fn vote(
+        self,
+        runs: ScheduledRuns,
+        clock: Duration,
+        uptime: Uptime,
+        at_most_once: bool,
+    ) -> Option<JobVote> {
+        if Self::latest(runs).is_some_and(|(_, last)| last.covers(self)) {
+            return Some(JobVote::Ran);
+        }
+        if !self.too_early_by(clock, at_most_once).is_zero() {
+            return None;
+        }
+        let accepted_for = (clock + self.lead(at_most_once)).saturating_sub(Duration::from_secs(self.time));
+        Some(match uptime {
+            Uptime::Unbroken => JobVote::Due,
+            Uptime::AtLeast(uptime) if uptime >= accepted_for => JobVote::Due,
+            // The doubt about this time never ends.
+            _ if at_most_once => JobVote::Unknown { wait: Duration::MAX },
+            _ => JobVote::Unknown { wait: Duration::ZERO },
+        })
+    }
+
+    /// The record of the last run, and the index of its name.
+    pub fn latest(runs: ScheduledRuns) -> Option<(usize, Self)> {
+        let runs = runs.into_iter().enumerate().filter_map(|(index, run)| Some((index, run?)));
+        runs.max_by_key(|(_, run)| run.time)
+    }
+
+    /// The index of the name that a record of this time gets. `None` if the node has this time, or a later one.
+    ///
+    /// SAFETY RULE (protocol §12): never the name of the latest record, because the writer may crash between
+    /// its release and its write.
+    pub fn place_among(self, runs: ScheduledRuns) -> Option<usize> {
+        match Self::latest(runs) {
+            Some((index, last)) => (last.time < self.time).then_some(1 - index),
+            None => Some(0),
+        }
+    }
+
+    /// The TTL of a record of this time, on a node whose `clock` shows this.
+    pub fn record_expiry(self, clock: Duration) -> Duration {
+        Duration::from_secs(self.until).saturating_sub(clock) + Self::RETENTION
+    }
+
+    /// The two names of the records of `job`.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the job's name leaves no room for them.
+    pub fn names(job: &LockName) -> Result<[LockName; 2], InvalidOption> {
+        let name = |end| job.derive(format!("{job}{}{end}", Period::INFIX), "for a job with a schedule");
+        Ok([name(NAME_ENDS[0])?, name(NAME_ENDS[1])?])
+    }
+
+    /// The job, if `name` has the form of one of these [names](Self::names).
+    pub fn job_of(name: &LockName) -> Option<&str> {
+        let (job, end) = name.as_str().rsplit_once(Period::INFIX)?;
+        NAME_ENDS.contains(&end).then_some(job)
+    }
+
+    /// The payload of a record's token: `TIME UNTIL HASH`.
+    pub fn payload(self) -> String {
+        format!("{} {} {:08x}", self.time, self.until, self.schedule)
+    }
+
+    /// Reads a [payload](Self::payload). Later versions may add words.
+    pub fn in_payload(payload: &str) -> Option<Self> {
+        let mut words = payload.split(' ');
+        let (time, until) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Self { time, until, schedule: u32::from_str_radix(words.next()?, 16).ok()? })
+    }
+
+    const fn gap(self) -> Duration {
+        Duration::from_secs(self.until.saturating_sub(self.time))
+    }
+}
+
+const NAME_ENDS: [&str; 2] = ["at:0", "at:1"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400;
+
+    const fn at(time: u64, gap: u64) -> ScheduledTime {
+        ScheduledTime { time, until: time + gap, schedule: 7 }
+    }
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    #[test]
+    fn a_call_may_be_early_by_thirty_seconds_and_a_tenth_of_the_gap() {
+        for (gap, most) in [(DAY, 30), (60, 6)] {
+            let is_early = |by| at(DAY, gap).is_early_for_next(seconds(DAY + gap - by));
+            assert!(is_early(most) && !is_early(most + 1), "{gap}");
+        }
+    }
+
+    #[test]
+    fn a_record_covers_earlier_times_and_those_of_its_text_before_the_next() {
+        let (record, edited) = (at(DAY, DAY), |time| ScheduledTime { schedule: 8, ..at(time, DAY) });
+        assert_eq!(
+            [0, DAY, 2 * DAY - 1, 2 * DAY].map(|time| record.covers(at(time, DAY))),
+            [true, true, true, false]
+        );
+        assert_eq!([DAY, DAY + 1].map(|time| record.covers(edited(time))), [true, false]);
+    }
+
+    #[test]
+    fn a_node_is_in_doubt_unless_it_has_been_up_since_a_lead_before_the_time() {
+        for (gap, at_most_once, lead) in [(DAY, true, 300), (60, false, 300), (60, true, 60), (1, true, 2)] {
+            let vote = |clock, up| {
+                at(DAY, gap).vote([None; 2], seconds(clock), Uptime::AtLeast(seconds(up)), at_most_once)
+            };
+            assert_eq!(vote(DAY, lead), Some(JobVote::Due));
+            assert!(
+                matches!(vote(DAY, lead - 1), Some(JobVote::Unknown { wait }) if wait.is_zero() != at_most_once)
+            );
+            assert_eq!((vote(DAY - lead, 0), vote(DAY - lead - 1, DAY)), (Some(JobVote::Due), None));
+        }
+    }
+
+    #[test]
+    fn a_record_has_this_format_in_all_versions() {
+        let job = LockName::new("report").unwrap();
+        let names = ScheduledTime::names(&job).unwrap();
+        assert_eq!(names.each_ref().map(LockName::as_str), ["report:done:at:0", "report:done:at:1"]);
+        assert_eq!((ScheduledTime::job_of(&names[1]), Period::job_of(&names[1])), (Some("report"), None));
+        assert_eq!(at(60, 60).payload(), "60 120 00000007");
+        assert_eq!(ScheduledTime::in_payload("60 120 00000007 more"), Some(at(60, 60)));
+        assert_eq!(at(60, 60).record_expiry(seconds(100)), seconds(20 + 30 * DAY));
+    }
+}
