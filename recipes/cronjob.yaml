@@ -6,6 +6,7 @@ metadata:
   name: report
 spec:
   schedule: "0 * * * *"
+  timeZone: Etc/UTC
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -17,8 +18,7 @@ spec:
             - name: report
               # Your image, with the static `redsync` on its path.
               image: report:1
-              # `--unknown run`: if the servers have lost their data, a second report is better than none.
-              command: ["redsync", "once", "--every", "1h", "--max-hold", "50m", "--unknown", "run", "report", "--"]
+              command: ["redsync", "once", "--schedule", "TZ=UTC 0 * * * *", "--max-hold", "50m", "report", "--"]
               args: ["echo", "makes the report"]
               env:
                 - name: REDSYNC_NODES

@@ -1,5 +1,6 @@
 //! The jobs that run once.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,20 +12,25 @@ use rustix::process::Signal;
 use crate::instance::Instance;
 
 #[test]
-fn two_schedulers_make_one_report() {
+fn two_schedulers_make_each_report_once() {
     let redis = RedisServer::start();
     let mut scheduler = Command::new(SCHEDULER);
     scheduler.env("REDIS_URL", redis.url()).env("SCHEDULE", "* * * * * *");
+    let [mut first, mut second] = [(); 2].map(|()| Instance::start(&mut scheduler));
+    let mut records = BTreeSet::new();
+    wait_until("four reports are made", Duration::from_secs(60), || {
+        records.extend(redis.get("lock:report:done:at:1"));
+        records.len() > 2
+    });
 
-    let mut reports = 0;
-    for mut instance in [(); 2].map(|()| Instance::start(&mut scheduler)) {
-        instance.await_line("skips the report");
+    let mut reports = Vec::new();
+    for instance in [&mut first, &mut second] {
         instance.signal(Signal::TERM);
         instance.await_success();
-        reports += instance.printed("makes the report").len();
+        reports.extend(instance.printed("makes the report"));
     }
 
-    assert_eq!(reports, 1);
+    assert!(reports.len() >= 4 && BTreeSet::from_iter(&reports).len() == reports.len(), "{reports:?}");
 }
 
 #[test]

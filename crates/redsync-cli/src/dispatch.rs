@@ -197,7 +197,9 @@ async fn take_lock(
     if let Command::Once(once) = command {
         // Waits until the record of the run is on all nodes. On a bare majority, the loss of one node would let the job run
         // again.
-        let _ = signals.or_signal(fleet.wait_for_slow_nodes(&once.run.name, once.every).map(Ok)).await;
+        let _ = signals
+            .or_signal(fleet.wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX)).map(Ok))
+            .await;
     }
     Ok(exit)
 }

@@ -22,7 +22,10 @@ pub(crate) const CODES: &[(&str, &str)] = &[
         "Usage error: bad arguments, node URL, name or lease. Also a wait without limit that would deadlock, because an \
          enclosing `run` holds the lock.",
     ),
-    ("69", "redsync could not reach a quorum of nodes, or too many nodes have restarted recently."),
+    (
+        "69",
+        "redsync could not reach a quorum of nodes, or too many nodes have restarted recently. For `once`: also if they may have forgotten a run.",
+    ),
     (
         "71",
         "`status --exit-code` or `doctor` failed on this machine: it could not write its output or open files.",

@@ -46,8 +46,8 @@ pub(crate) const EXAMPLES: &[Example] = &[
 ];
 
 pub(crate) const ONCE: Example = Example {
-    purpose: "From cron on all machines: one report each quarter of an hour, no mail.",
-    script: "redsync once -q --node redis://10.0.0.1 --every 15m --unknown run report make",
+    purpose: "From cron at 02:30 on all machines: one report each night, no mail.",
+    script: "redsync once -q --node redis://10.0.0.1 --schedule '30 2 * * *' report make",
 };
 
 pub(crate) const RUN: Example = Example {
@@ -113,7 +113,8 @@ pub(crate) const ENVIRONMENT: Table = &[
     ),
     (
         "REDSYNC_SCHEDULED",
-        "`once` sets this for its command: the time that it was started for, a multiple of the period in seconds since 1970.",
+        "`once` sets this for its command: the scheduled time in seconds since 1970, which is the run's id. With --every, it is a \
+         multiple of the period, and two runs may have the same.",
     ),
     (
         "REDSYNC_INHERITED",

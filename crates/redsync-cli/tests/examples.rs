@@ -16,8 +16,11 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 #[test]
 fn every_example_succeeds_and_releases_its_lock() {
     let site = Site::new();
-    let is_about_store =
-        |line: &str| line.contains("this machine only") || line.contains("took it elsewhere last");
+    let is_about_store = |line: &str| {
+        ["this machine only", "took it elsewhere last", "the nodes are new"]
+            .iter()
+            .any(|it| line.contains(it))
+    };
     for example in all() {
         let outcome = site.run(&example.script());
         assert_eq!(outcome.code, Some(0), "{example:?}: {outcome}");
@@ -152,6 +155,7 @@ impl Example {
                 "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "--unknown" | "-E" => {
                     _ = words.next();
                 }
+                "--schedule" => _ = words.find(|word| word.ends_with('\'')),
                 option if option.starts_with('-') => {}
                 name => return (name, nodes),
             }

@@ -38,6 +38,7 @@ mod refusals;
 mod rights;
 mod risks;
 mod run;
+mod schedule;
 mod secrets;
 mod semaphore;
 mod services;

@@ -20,5 +20,8 @@ mod library {}
 #[doc = include_str!("../../../docs/in-a-service.md")]
 mod in_a_service {}
 
+#[doc = include_str!("../../../docs/scheduled-jobs.md")]
+mod scheduled_jobs {}
+
 #[doc = include_str!("../../../docs/coming-from-go.md")]
 mod coming_from_go {}

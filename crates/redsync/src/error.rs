@@ -40,6 +40,12 @@ pub enum Error {
         total: usize,
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
+        /// True if the nodes may have forgotten that the job of this name has run.
+        #[doc(hidden)]
+        is_job_in_doubt: bool,
+        /// True if the attempt was to record a run of the job of this name.
+        #[doc(hidden)]
+        is_about_record: bool,
     },
     /// A majority granted the lock, but so late that no validity was left.
     #[non_exhaustive]
@@ -182,6 +188,15 @@ pub enum NodeError {
 }
 
 impl Error {
+    pub(crate) const fn no_quorum(
+        name: Option<LockName>,
+        operation: Operation,
+        total: usize,
+        nodes: Vec<NodeError>,
+    ) -> Self {
+        Self::NoQuorum { name, operation, total, nodes, is_job_in_doubt: false, is_about_record: false }
+    }
+
     /// [`Error::Taken`] for a lock.
     pub(crate) const fn taken(name: LockName, operation: Operation, nodes: Vec<NodeError>) -> Self {
         Self::Taken { name, operation, nodes, is_semaphore: false }
@@ -310,10 +325,24 @@ impl fmt::Display for Error {
                     write!(f, "cannot {operation} lock {name:?}: another client holds it{}", Nodes(nodes))
                 }
             },
-            Self::NoQuorum { name, operation, total, nodes } => {
-                write!(f, "no quorum to {operation}")?;
-                if let Some(name) = name {
-                    write!(f, " lock {name:?}")?;
+            Self::NoQuorum { name: Some(name), nodes, is_job_in_doubt: true, .. } => {
+                let (restarted, failed): (Vec<_>, Vec<_>) =
+                    nodes.iter().cloned().partition(NodeError::is_withheld);
+                let restarted = restarted.iter().map(NodeError::node).collect::<Vec<_>>().join(", ");
+                write!(
+                    f,
+                    "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
+                )?;
+                if !failed.is_empty() {
+                    write!(f, ", and others failed{}", Nodes(&failed))?;
+                }
+                f.write_str("; use run_if_unknown to run or skip it")
+            }
+            Self::NoQuorum { name, operation, total, nodes, is_about_record, .. } => {
+                match name {
+                    Some(name) if *is_about_record => write!(f, "no quorum to record a run of job {name:?}")?,
+                    Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
+                    None => write!(f, "no quorum to {operation}")?,
                 }
                 let needed = Quorum::majority_of(*total);
                 let failed = nodes.iter().filter(|node| !node.is_answer()).count();
@@ -542,7 +571,7 @@ mod tests {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let fault = NodeFault::unreachable("cannot connect").with_source(refused);
         let nodes = vec![NodeError::Failed { node: "redis://a".into(), source: fault }];
-        let error = Error::NoQuorum { name: None, operation: Operation::Connect, total: 1, nodes };
+        let error = Error::no_quorum(None, Operation::Connect, 1, nodes);
 
         assert_eq!(
             error.to_string(),

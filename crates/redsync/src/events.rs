@@ -162,6 +162,21 @@ pub(crate) fn job_failed(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "job failed");
 }
 
+/// The nodes cannot say whether a job has run, and it `runs` or is skipped all the same.
+pub(crate) fn job_in_doubt(lock: &LockName, runs: bool) {
+    tracing::warn!(lock = %Shown(lock), runs, "job is in doubt");
+}
+
+#[cfg(feature = "schedule")]
+pub(crate) fn scheduled_run_failed(lock: &LockName, scheduled: Duration, error: &str) {
+    tracing::warn!(lock = %Shown(lock), scheduled = scheduled.as_secs(), ?error, "job failed");
+}
+
+#[cfg(feature = "schedule")]
+pub(crate) fn scheduled_run_not_started(lock: &str, scheduled: Duration, error: &Error) {
+    tracing::warn!(lock = %lock.escape_debug(), scheduled = scheduled.as_secs(), %error, "job did not start");
+}
+
 #[cfg(feature = "tls")]
 pub(crate) fn certificate_file_unusable(error: &str) {
     tracing::warn!(%error, "certificate file is unusable; its last good content stays in use");

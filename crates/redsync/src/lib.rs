@@ -30,7 +30,7 @@
 //! | hold several locks at once | [`Redsync::lock_all`] |
 //! | let up to K callers work at once | [`Redsync::semaphore`] |
 //! | keep a short job from running again at once | [`Mutex::hold_at_least`] |
-//! | run a job once in each period, over all machines | [`Redsync::once`] |
+//! | run a scheduled job on one machine | `Redsync::once_at` (feature `schedule`), or by a period [`Redsync::once`] |
 //! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
 //! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
 //! | reject late writes of paused holders | [`Mutex::fenced`], [`FenceCheck`] |
@@ -76,6 +76,7 @@
 //! | `redis-rs` | `redis::RedisRs`: locks on a connection of the redis crate | |
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: the same interface without async | |
+//! | `schedule` | jobs with a crontab's schedule: `Redsync::once_at`, `Once::repeat` | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
 //! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
 //!

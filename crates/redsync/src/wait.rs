@@ -159,6 +159,10 @@ impl Wait {
         Ok((self.limit, waiting))
     }
 
+    pub(crate) const fn is_unbounded(&self) -> bool {
+        matches!(self.limit, WaitLimit::Unbounded)
+    }
+
     /// The deadline of a wait that started at `began`, if it has a time limit.
     pub(crate) fn end(&self, began: Instant) -> Option<Instant> {
         match self.limit {

@@ -66,6 +66,8 @@ mod restarted_single_server;
 mod running;
 mod runtime_shutdown;
 mod safety_rules;
+mod schedule_simulation;
+mod schedules;
 mod secrets;
 mod semaphore;
 mod sent_once;

@@ -121,3 +121,16 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_mark_and_only_guesses_w
     let turn = job(&redsync, "lost").run_if_unknown(true).begin().await.unwrap().expect("it is told to run");
     assert_eq!(turn.guess(), Some(Guess::RunIfUnknown));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scheduled_time_runs_once_on_a_cluster_and_under_sentinel() {
+    let (cluster, sentinels) = (old_cluster().await, old_sentinels().await);
+    for url in [cluster.url(), sentinels.url("mymaster")] {
+        let redsync = connect(&url).await;
+        for name in ["a", "b", "c", "{d}e"] {
+            let job =
+                redsync.once_at(name, "TZ=UTC @yearly").expiry(EXPIRY).timeout_factor(0.5).at_most_once();
+            assert_eq!([runs(&job).await, runs(&job).await], [true, false], "{name} on {url}");
+        }
+    }
+}

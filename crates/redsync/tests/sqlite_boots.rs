@@ -268,3 +268,22 @@ async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
     assert!(!machine.container_takes("lxc", "job"), "two holders");
     guard.unlock().await.unwrap();
 }
+
+#[tokio::test]
+async fn run_records_outlive_a_reboot_and_age_meanwhile() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let machine = Machine::new();
+    let client = || Redsync::new(SqliteNode::new(machine.path())).unwrap();
+    let jobs = |client: Redsync| [client.once("job", 24 * HOUR), client.once_at("job", "TZ=UTC 0 0 29 2 *")];
+    for job in jobs(client()) {
+        job.at_most_once().run(async { Ok::<_, ()>(()) }).await.unwrap().unwrap().unwrap();
+    }
+    let _ = client().mutex("lock").expiry(9 * HOUR).lock().await.unwrap().into_lease();
+
+    for (later, is_done) in [(HOUR, [true, true]), (HOUR, [true, true]), (23 * HOUR, [false, true])] {
+        machine.restart(later);
+        let [daily, rare] = jobs(client());
+        assert_eq!([daily.is_done().await.unwrap(), rare.is_done().await.unwrap()], is_done);
+        assert!(client().inspect("lock").await.unwrap().holder().is_none());
+    }
+}

@@ -28,30 +28,21 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command once in each period, over all machines
+    /// Run a command once at each scheduled time, over all machines
     ///
-    /// Start the same line on all machines, for example from cron. One of them runs the command, as `run` does,
-    /// under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
-    /// fails or its machine crashes, the next one runs it. Without --wait, a waiter exits with 75 after a whole period.
+    /// Put the same line into the crontab of all machines, and repeat its schedule in --schedule. One of them runs the command,
+    /// as `run` does, under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
+    /// fails or its machine crashes, the next one runs it. A command that exits with 0 counts as done, even after SIGTERM.
     ///
-    /// Set --every to the shortest gap between two planned starts. For an uneven schedule, put the date into the name. A command that
-    /// exits with 0 counts as done, even after SIGTERM. The servers need persistence.
+    /// A call belongs to the latest scheduled time, or to the next if that is at most 30s away. The command finds that time
+    /// in REDSYNC_SCHEDULED. If it has run already, redsync says who ran it; --quiet hides that. Without --wait, a caller that
+    /// still waits at the next time exits with 75, or with --every after one period.
     ///
-    /// The command is due a period after the call that last ran it. It is also due after more than two thirds of a period, if nobody has
-    /// started this line for 2/7 of one. So a daily command runs every day, even when clocks change or timers have random
-    /// delays. If redsync does not run it, it says who did, when, and when it is due again; --quiet hides that.
-    ///
-    /// The command finds the time that it was started for in REDSYNC_SCHEDULED.
-    /// Two runs that are less than a period apart may have the same.
-    ///
-    /// The nodes keep a record of the last run, under the name NAME:done:SECONDS:TIME. `redsync status NAME` shows
-    /// who ran it, and `redsync ls 'NAME:done:*'` the record. `redsync unlock --force` with such a name lets it run again.
-    ///
-    /// Nodes that lost their data cannot say whether the command has run. redsync then exits with 69, for up to two thirds
-    /// of a period, unless --unknown says what to do. After that, the command may run again early; redsync says so.
-    /// Without nodes, the records end when the machine restarts, and redsync says that it covers this machine only.
-    #[command(override_usage = "redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...\n       \
-                                redsync once [OPTIONS] --every DUR NAME -c TEXT",
+    /// The nodes keep a record of the last run, and `redsync status NAME` shows it. FLUSHDB and eviction remove it without a
+    /// trace. To repeat a job by hand, use `redsync run NAME`.
+    #[command(override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
+                                redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...",
+              mut_arg("wait", |wait| wait.help("Wait at most this long [default: until the next time, or one period]")),
               mut_arg("shared", |shared| shared.hide(true)), mut_arg("exclusive", |exclusive| exclusive.hide(true)),
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
               mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use redsync::node::{OwnerLabel, Payload};
 use redsync::{Guard, Guards, InvalidOption};
 use rustix::process::Signal;
@@ -179,10 +179,20 @@ pub(crate) struct LeadArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("when").args(["schedule", "every"]).required(true))]
 pub(crate) struct OnceArgs {
-    /// The shortest gap between two planned starts, in whole seconds
-    #[arg(long, value_name = "DUR", value_parser = duration::parse)]
-    pub(crate) every: Duration,
+    /// The times of the job, as in a crontab: '30 2 * * *' or @daily
+    ///
+    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as 'TZ=Europe/Berlin ', else the
+    /// variable TZ, else the system's.
+    #[arg(long, value_name = "CRON")]
+    pub(crate) schedule: Option<String>,
+    /// Without a schedule: the shortest gap between two planned starts
+    ///
+    /// In whole seconds. It counts from the call that last ran the command. The command is also due after more than two thirds
+    /// of it, if no call was skipped lately. So a daily command runs every day, even after random delays.
+    #[arg(long, value_name = "DUR", value_parser = period)]
+    pub(crate) every: Option<Duration>,
     /// Record the run before the command starts, so that it is never repeated
     ///
     /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the command runs
@@ -192,10 +202,11 @@ pub(crate) struct OnceArgs {
     /// Exit with CODE, from 0 to 255, if the command has already run [default: 0]
     #[arg(long, value_name = "CODE")]
     pub(crate) skipped: Option<u8>,
-    /// Whether to run the command if the nodes may have forgotten that it has run [default: exit with 69]
+    /// Whether to run the command if restarted nodes may have forgotten its run
     ///
-    /// That is so after most nodes have restarted without their data. A node that still has the record of an earlier run has
-    /// kept its data, except with --at-most-once.
+    /// With --schedule, that is so if most nodes have started since five minutes before the scheduled time. By default, the
+    /// command then runs, or with --at-most-once, redsync exits with 69. With --every, the default is 69, for up to two thirds of
+    /// a period. redsync warns if a run or a skip rests on a guess, also with --quiet.
     #[arg(long, value_name = "run|skip", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["run", "skip"]).map(|what| what == "run"))]
     pub(crate) unknown: Option<bool>,
@@ -473,6 +484,15 @@ impl RunArgs {
         }
         Ok(())
     }
+}
+
+/// Parses the value of `--every`.
+fn period(text: &str) -> Result<Duration, String> {
+    let is_schedule = text.contains(['@', '*']) || text.split_whitespace().count() >= 5;
+    duration::parse(text).map_err(|reason| match is_schedule {
+        true => "that is a schedule; write --schedule in place of --every".to_owned(),
+        false => reason,
+    })
 }
 
 /// Parses a share between 0 and 1, exclusive.

@@ -4,6 +4,7 @@ use std::io::{self, BufRead, IsTerminal};
 
 use redsync::inspect::{Holder, Inspection, LockState};
 use redsync::{Lease, Token};
+use redsync_proto::{LockName, Period, ScheduledTime};
 use serde_json::json;
 
 use crate::cli::UnlockArgs;
@@ -13,7 +14,9 @@ use crate::report::{Failure, Report};
 use crate::show::fence::FenceState;
 use crate::show::holder;
 use crate::show::queue::Queue;
+use crate::show::run_records::ScheduledRun;
 use crate::show::slots::refuse_semaphore;
+use crate::show::time::utc;
 use crate::store::nodes::Fleet;
 
 pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) -> Result<Exit, Failure> {
@@ -53,6 +56,7 @@ pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) ->
         },
         notice_to_former_holder(&holder),
     );
+    let text = after_record(fleet, name, &holder).await.unwrap_or(text);
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": "forced" });
         holder::add_to(&mut object, Some(&holder));
@@ -62,6 +66,30 @@ pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) ->
         object
     })?;
     Ok(Exit::Success)
+}
+
+/// If `name` was the record of a job's run, returns what its removal means.
+async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<String> {
+    let name = LockName::new(name).ok().filter(|_| holder.renews() != Some(true))?;
+    let Some(job) = ScheduledTime::job_of(&name) else {
+        let (job, ..) = Period::job_of(&name).filter(|(.., is_of_run)| *is_of_run)?;
+        return Some(format!("the record of the last run of {job:?} is removed; the job is due again"));
+    };
+    let time = ScheduledTime::in_payload(holder.payload()?)?.time;
+    let removed =
+        format!("the record of the run of {job:?} for {} is removed", utc(time.saturating_mul(1_000)));
+    let runs = ScheduledRun::all(fleet, job).await;
+    if let Some(later) = runs.last().filter(|last| last.time.time > time) {
+        return Some(format!("{removed}; the job is not due, because {:?} records a later run", later.name));
+    }
+    // A node that has missed a run has this one under the other name.
+    for run in runs.iter().filter(|run| run.time.time == time) {
+        let _ = fleet
+            .mutex(run.name.as_str(), redsync::LockOptions::DEFAULT_EXPIRY)
+            .force_unlock(&run.holder)
+            .await;
+    }
+    Some(format!("{removed}; the job is due again"))
 }
 
 /// The holder of the lock, or why there is none.

@@ -1,4 +1,4 @@
-//! `once`: runs a command once in each period, over all machines. It checks the record of the last run, takes the lock,
+//! `once`: runs a command once at each scheduled time, or in each period, over all machines. It checks the record of the last run, takes the lock,
 //! checks again, and runs the command as `run` does. Then it records the run.
 
 use std::future::pending;
@@ -17,6 +17,7 @@ use crate::exit::Exit;
 use crate::process::reaper::Reaper;
 use crate::process::run_lock::RunLock;
 use crate::process::signals::Signals;
+use crate::process::start_failure::certain_failure;
 use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::holder;
 use crate::show::time::{ago, now_in_millis};
@@ -44,7 +45,7 @@ pub(crate) async fn once(
             return Err(Failure::usage(why));
         }
     }
-    let job = job(fleet, args);
+    let job = job(fleet, args).for_this_call()?;
     let refused = |error| refused(error, fleet, args);
     // If the job is done already, this call does not wait for the lock.
     let Some(call) = signals.or_signal(async { job.call().await.map_err(refused) }).await? else {
@@ -54,14 +55,16 @@ pub(crate) async fn once(
     let guard = tokio::select! {
         biased;
         guard = acquire(fleet, &run.name, &run.acquire, policy, signals, report) => Some(guard?),
-        () = end_of_period(fleet, args) => None,
+        () = end_of_wait(fleet, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
     };
     let begun = async {
-        match guard {
-            Some(guard) => call.begin_under(guard).await.map_err(refused),
-            None if call.is_done().await.unwrap_or(false) => Ok(None),
-            None => Err(left_to_next_period(args)),
-        }
+        // The record of --at-most-once would stand for a run that cannot begin.
+        let failure = match (guard, args.at_most_once.then(|| certain_failure(&run.command)).flatten()) {
+            (Some(guard), None) => return call.begin_under(guard).await.map_err(refused),
+            (Some(_), Some(failure)) => failure,
+            (None, _) => left_to_next_call(args),
+        };
+        if call.is_done().await.unwrap_or(false) { Ok(None) } else { Err(failure) }
     };
     let Some(turn) = signals.or_signal(begun).await? else {
         return signals.or_signal(skipped(&job, args, report)).await;
@@ -70,11 +73,12 @@ pub(crate) async fn once(
         let why = match guess {
             Guess::RunIfUnknown => "--unknown run says so",
             Guess::Waited => "it is due again in any case",
+            Guess::Restarted => "only --at-most-once or --unknown skip prevents that",
             _ => "a new period has begun since",
         };
         let name = &run.name;
         let message = format!(
-            "{name:?} may have run already: the nodes are new or lost their data; it runs now, because {why}"
+            "{name:?} may have run already: the nodes are new or may have lost their data; it runs now, because {why}"
         );
         report.warning("guessed", &message);
     }
@@ -118,18 +122,22 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
     if let Some(limit) = limit {
         options = options.wait(Wait::up_to(limit).with_whole_first_try());
     }
-    let job = fleet.redsync.once(&args.run.name, args.every).with(options);
+    let job = match &args.schedule {
+        Some(schedule) => fleet.redsync.once_at(&args.run.name, schedule),
+        None => fleet.redsync.once(&args.run.name, args.every.unwrap_or_default()),
+    };
+    let job = job.with(options);
     let job = if args.at_most_once { job.at_most_once() } else { job };
     args.unknown.map_or(job.clone(), |runs| job.run_if_unknown(runs))
 }
 
-/// Completes when this call has waited behind others for a whole period. The callers of the next period then take over, so
-/// that processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
-async fn end_of_period(fleet: &Fleet, args: &OnceArgs) {
+/// Completes when this call has waited behind others for `limit`. The next callers then take over, so that processes
+/// do not pile up while a job fails or hangs. `--wait` replaces this limit.
+async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
     if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
     }
-    sleep(args.every).await;
+    sleep(limit).await;
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
     while let Ok(inspection) = fleet.redsync.inspect(&args.run.name).await {
         let withheld = Withheld::of(&inspection, fleet.restart_guard_for(args.run.acquire.expiry()));
@@ -143,19 +151,21 @@ async fn end_of_period(fleet: &Fleet, args: &OnceArgs) {
     pending::<()>().await;
 }
 
-fn left_to_next_period(args: &OnceArgs) -> Failure {
+fn left_to_next_call(args: &OnceArgs) -> Failure {
     let exit = args.run.acquire.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict);
-    let (name, period) = (&args.run.name, in_words(args.every));
-    Failure::new(
-        exit,
-        "taken",
-        format!("{name:?} is not done, and its lock was taken for a whole period of {period}"),
-    )
-    .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
+    let how_long = match args.every {
+        Some(period) => format!("for a whole period of {}", in_words(period)),
+        None => "until the next scheduled time".to_owned(),
+    };
+    Failure::new(exit, "taken", format!("{:?} is not done, and its lock was taken {how_long}", args.run.name))
+        .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
 }
 
 /// Explains `error`. Nodes that lost their data get one sentence together.
 fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
+    if matches!(error, Error::NoQuorum { is_about_record: true, .. }) {
+        return error.into();
+    }
     let wait = |node: &NodeError| match node {
         NodeError::Withheld { wait, .. } => *wait,
         _ => None,
@@ -173,29 +183,35 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
         _ => format!("{} of {total} nodes", waits.len()),
     };
     let (name, wait) = (&args.run.name, in_words(*wait));
+    let when = if args.every.is_some() {
+        format!("for another {wait}")
+    } else {
+        "for this scheduled time".to_owned()
+    };
     failure
-        .with_message(format!("{name:?} does not run for another {wait}: {nodes} are new, restarted or took over"))
+        .with_message(format!("{name:?} does not run {when}: {nodes} are new, restarted or took over"))
         .with_advice(", so they may have forgotten that the command has run; pass --unknown run to run it now, or --unknown skip")
 }
 
 /// Says why the command does not run.
 async fn skipped(job: &Once, args: &OnceArgs, report: &Report) -> Result<Exit, Failure> {
     let (name, last) = (&args.run.name, job.last_run().await.ok().flatten());
+    let is_guess = last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
     let message = match &last {
         Some(LastRun { holder, due_in, .. }) => {
             let when = holder.since().map(|since| format!(" {}", ago(since, now_in_millis())));
             let (who, due_in) = (holder::who(holder), in_words(*due_in));
             format!("{name:?} ran on {who}{}; it is due again in {due_in}", when.unwrap_or_default())
         }
-        None if job.is_done().await.unwrap_or(true) => {
-            format!("{name:?} is skipped: the nodes may have forgotten that it has run")
-        }
+        None if is_guess => format!(
+            "{name:?} is skipped, because --unknown skip says so: the nodes may have forgotten that it has run"
+        ),
         None => format!("{name:?} ran while this call waited; it is due again"),
     };
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
     holder::add_to(&mut facts, holder);
-    report.note_with("skipped", &message, facts);
+    Report { quiet: report.quiet && !is_guess, ..*report }.note_with("skipped", &message, facts);
     Ok(args.skipped.map_or(Exit::Success, Exit::Conflict))
 }
 

@@ -9,23 +9,27 @@ use crate::cli::StatusArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis, one_line};
 use crate::show::fence::FenceState;
+use crate::show::holder;
 use crate::show::queue::Queue;
+use crate::show::run_records::{self, ScheduledRun};
 use crate::show::slots::Slots;
 use crate::show::withheld::{Vote, Withheld};
-use crate::show::{holder, run_records};
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Fleet;
 use crate::text::names;
 
 pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {
-    // Finding the records of `once` takes a scan of the servers' keys. Scripts that poll do not need them.
     let runs = async {
-        match report.json || args.exit_code {
-            true => String::new(),
-            false => run_records::last_runs(fleet, &args.name).await,
-        }
+        let last = ScheduledRun::all(fleet, &args.name).await.pop();
+        let text = match &last {
+            Some(last) => last.in_text(),
+            // Finding the records of --every takes a scan of the servers' keys. Scripts that poll do not need them.
+            None if report.json || args.exit_code => String::new(),
+            None => run_records::last_runs(fleet, &args.name).await,
+        };
+        (last, text)
     };
-    let (inspection, slots, runs) =
+    let (inspection, slots, (last_run, runs)) =
         tokio::join!(fleet.redsync.inspect(&args.name), Slots::of(fleet, &args.name), runs);
     let inspection = inspection?;
     // The expiry of the next client is unknown. Assumes the default.
@@ -49,6 +53,7 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
         let mut object = in_json(&args.name, &inspection, &withheld);
         object["state"] = json!(state.in_json());
         object["slots"] = slots.as_ref().map_or(Value::Null, Slots::in_json);
+        object["last_run"] = last_run.as_ref().map_or(Value::Null, ScheduledRun::in_json);
         object["store"] = fleet.store().map_or(Value::Null, LocalStore::in_json);
         object
     })?;

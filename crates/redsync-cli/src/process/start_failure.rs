@@ -1,10 +1,13 @@
 //! Explains why a command did not start. The error of execve(2) is often misleading, so this also reads the start of the
 //! program's file.
 
+use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use crate::exit::Exit;
@@ -42,6 +45,27 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
     }
 }
 
+/// Returns how a start of `command` would fail, if its program is missing or may not be executed.
+pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
+    let name = command.first()?;
+    let files: Vec<PathBuf> = match name.as_encoded_bytes().contains(&b'/') {
+        true => vec![name.into()],
+        // Without PATH, execvp(3) searches some of these.
+        false => {
+            let path = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
+            env::split_paths(&path).map(|directory| directory.join(name)).collect()
+        }
+    };
+    let error = match files.iter().find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok()) {
+        Some(file) if interpreter(file.as_os_str()).is_none_or(|file| Path::new(&file).exists()) => {
+            return None;
+        }
+        None if files.iter().any(|file| file.exists()) => Errno::ACCESS,
+        _ => Errno::NOENT,
+    };
+    Some(start_failure(command, &error.into()))
+}
+
 /// Describes the missing interpreter of a program whose file exists. execve(2) returns ENOENT for both.
 fn missing(program: &OsStr) -> Option<String> {
     let head = beginning(program)?;
@@ -50,9 +74,7 @@ fn missing(program: &OsStr) -> Option<String> {
             "its dynamic loader is missing, so it was built for another system or C library".to_owned(),
         );
     }
-    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    let line = String::from_utf8_lossy(line);
-    let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
+    let interpreter = interpreter(program)?;
     Some(match interpreter.strip_suffix('\r') {
         Some(meant) => format!(
             "its lines end as on Windows (CR LF), so the system looks for the interpreter {interpreter:?} in place of {meant:?}; \
@@ -60,6 +82,13 @@ fn missing(program: &OsStr) -> Option<String> {
         ),
         None => format!("its first line names the interpreter {interpreter:?}, which does not exist"),
     })
+}
+
+/// The interpreter that the first line of a script names.
+fn interpreter(program: &OsStr) -> Option<String> {
+    let head = beginning(program)?;
+    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    str::from_utf8(line).ok()?.split([' ', '\t']).find(|word| !word.is_empty()).map(str::to_owned)
 }
 
 /// The first bytes of the program's file.

@@ -2,6 +2,7 @@
 
 use redsync::Token;
 use redsync::inspect::{Holder, TimeLeft};
+use redsync_proto::ScheduledTime;
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
@@ -66,7 +67,10 @@ pub(crate) fn in_few_words(holder: &Holder) -> String {
 
 /// `web-1:20`, or `web-1:20 "nightly backup"` if the holder has a payload.
 pub(crate) fn who(holder: &Holder) -> String {
-    match holder.payload() {
+    // The payload of a run record is not for people.
+    let is_of_record =
+        |payload: &str| ScheduledTime::in_payload(payload).is_some_and(|time| time.payload() == payload);
+    match holder.payload().filter(|payload| !is_of_record(payload)) {
         Some(payload) => format!("{holder} {payload:?}"),
         None => holder.to_string(),
     }

@@ -1,4 +1,4 @@
-//! A job that runs once in each period, for programs without async.
+//! A job that runs once at each scheduled time or in each period, for programs without async.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::primitives::once::{
     Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, PendingRecord, Turn as AsyncTurn,
 };
 
-/// A job that runs once in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
+/// A job that runs once at each scheduled time or in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
 ///
 /// ```
 /// use std::time::Duration;
@@ -38,6 +38,13 @@ impl Redsync {
     /// The job called `name`, which runs once in each `period`; see [`redsync::Redsync::once`](crate::Redsync::once).
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once { once: self.redsync.once(name, period), thread: Arc::clone(&self.thread) }
+    }
+
+    /// The job called `name`, which runs once at each time of `schedule`; see
+    /// [`redsync::Redsync::once_at`](crate::Redsync::once_at).
+    #[cfg(feature = "schedule")]
+    pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
+        Once { once: self.redsync.once_at(name, schedule), thread: Arc::clone(&self.thread) }
     }
 }
 
@@ -73,6 +80,35 @@ impl Once {
         });
         _ = ended.inspect_err(crate::events::done_unreleased);
         Ok(Some(output))
+    }
+
+    /// Calls `work` at each time of the schedule, on one machine, until `stop` completes; see
+    /// [`redsync::Once::repeat`](crate::Once::repeat).
+    ///
+    /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
+    /// `tokio::sync::oneshot` channel.
+    #[cfg(feature = "schedule")]
+    pub fn repeat<T, E: std::fmt::Display>(
+        &self,
+        stop: impl Future + Send + 'static,
+        mut work: impl FnMut(Duration, &LostSignal) -> Result<T, E>,
+    ) -> Result<(), Error> {
+        use crate::primitives::once::repeat::{Timetable, failure_of};
+
+        let (stop, _relay) = self.thread.stop_after(stop);
+        let mut timetable = Timetable::of(&self.once, stop)?;
+        loop {
+            let turn;
+            (turn, timetable) =
+                self.thread.wait_for(async move { Ok((timetable.next_turn().await?, timetable)) })?;
+            let Some(turn) = turn.map(|turn| Turn::of(turn, &self.thread)) else { return Ok(()) };
+            let failure = failure_of(turn.run(|lost| work(turn.scheduled(), lost)));
+            let turn = AsyncTurn::from_parts(turn.guard.guard, turn.record);
+            self.thread.wait_for(async move {
+                turn.end_repeated(failure).await;
+                Ok(())
+            })?;
+        }
     }
 
     /// Waits for the caller's turn; see [`redsync::Once::begin`](crate::Once::begin).

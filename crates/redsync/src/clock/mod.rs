@@ -52,6 +52,12 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Completes when [`now`](Clock::now) is at or past `deadline`, and never before. If the deadline passes while the machine is
     /// suspended, the sleep completes as soon as the machine resumes.
     fn sleep_until(&self, deadline: Instant) -> Sleep;
+
+    /// False if the wall clock never jumps, so that a long sleep need not read it again and again.
+    #[doc(hidden)]
+    fn may_be_set(&self) -> bool {
+        true
+    }
 }
 
 /// Runs `work` until `end`, if there is one. `None` if the time is over first.

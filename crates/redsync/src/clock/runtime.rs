@@ -85,6 +85,10 @@ impl Clock for TokioClock {
         self.wall_micros.saturating_add(u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
+    fn may_be_set(&self) -> bool {
+        false
+    }
+
     fn sleep_until(&self, deadline: Instant) -> Sleep {
         let clock = self.clone();
         Box::pin(async move {

@@ -263,9 +263,7 @@ impl Count {
         let name = name.clone();
         Err(match (operation, is_decisive) {
             (Operation::Lock, false) => Error::taken(name, operation, nodes),
-            (Operation::Lock, true) | (_, false) => {
-                Error::NoQuorum { name: Some(name), operation, total, nodes }
-            }
+            (Operation::Lock, true) | (_, false) => Error::no_quorum(Some(name), operation, total, nodes),
             (_, true) if is_taken => Error::taken(name, operation, nodes),
             (_, true) => Error::AlreadyExpired { name, operation, nodes },
         })

@@ -136,7 +136,7 @@ impl Engine {
         operation: Operation,
         nodes: Vec<NodeError>,
     ) -> Error {
-        Error::NoQuorum { name, operation, total: self.quorum.nodes(), nodes }
+        Error::no_quorum(name, operation, self.quorum.nodes(), nodes)
     }
 
     /// The index of the node that `error` is about.

@@ -587,7 +587,7 @@ pub(crate) async fn poll(
 /// The limit may have cut the last request's time-out below a node's usual round trip. Such a node does not
 /// count as failed if it is connected and has replied before. Without these time-outs, "no quorum" may turn into "taken".
 pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
-    let Error::NoQuorum { name: Some(name), operation, total, nodes } = error else { return error };
+    let Error::NoQuorum { name: Some(name), operation, total, nodes, .. } = error else { return error };
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
         NodeError::Timeout { after, .. } if *after < timeout => engine.index_of(error).is_some_and(|index| {
@@ -601,7 +601,7 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
     let failed = nodes.iter().filter(|error| !error.is_answer()).count();
     match failed <= engine.quorum.tolerated() {
         true => Error::taken(name, operation, nodes),
-        false => Error::NoQuorum { name: Some(name), operation, total, nodes },
+        false => Error::no_quorum(Some(name), operation, total, nodes),
     }
 }
 

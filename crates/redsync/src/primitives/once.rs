@@ -1,14 +1,23 @@
-//! A job that runs once in each period, over all machines.
+//! A job that runs once at each time of a schedule, or in each period, over all machines.
 //!
-//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if the job is due, and
-//! reads them again under the lock. `run_records` reads and writes the records on the nodes.
+//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if the
+//! job is due, and reads them again under the lock. `run_records` reads and writes the records on the nodes.
 
+#[cfg(feature = "schedule")]
+mod cron;
+mod period_records;
+#[cfg(feature = "schedule")]
+pub(crate) mod repeat;
 mod run_records;
+#[cfg(feature = "schedule")]
+mod schedule;
+mod schedule_records;
 
 use std::time::Duration;
 
-use self::run_records::{Arrival, JobStatus, RunRecords, Undecided};
+use self::run_records::{Arrival, JobStatus, Rule, RunRecords, Undecided};
 pub use self::run_records::{Guess, LastRun};
+use crate::clock::until;
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::inspect::LockState;
@@ -16,11 +25,12 @@ use crate::lock::guard::Guard;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex;
 use crate::options::{LockOptions, option_methods};
-use crate::protocol::{Instant, InvalidOption};
+use crate::protocol::{Instant, InvalidOption, Period, ScheduledTime};
 use crate::redsync::Redsync;
-use crate::wait::TryLimit;
+use crate::wait::{TryLimit, Wait};
 
-/// A job that runs once in each period, over all machines: what [`Redsync::once`](crate::Redsync::once) returns.
+/// A job that runs once at each time of a schedule, or once in each period, over all machines: what
+/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a schedule.
 ///
 /// All machines call [`begin`](Once::begin) at about the same time, for example from cron. One of them gets a [`Turn`] and works. The
 /// others wait until it is done, and then get `None`. If it crashes or fails, the next one gets the turn.
@@ -41,7 +51,7 @@ use crate::wait::TryLimit;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **When it is due.** The job is due one period after the caller of its last run arrived. It is already due after more than two
+/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. It is already due after more than two
 /// thirds of a period, if it has not been called for 2/7 of a period. So a daily job runs every day, even when clocks change, and
 /// after random delays of less than eight hours. No clock has to be right. All callers must use the same period: the shortest gap
 /// between two planned runs.
@@ -49,16 +59,25 @@ use crate::wait::TryLimit;
 /// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job must allow that. With
 /// [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may not be done at all.
 ///
-/// **It is not a scheduler:** it only keeps callers from repeating a job. After nodes have lost their data, they cannot say
-/// whether the job has run. [`run_if_unknown`](Once::run_if_unknown) decides what happens then. With SQLite, the records are lost
-/// when the machine restarts.
+/// **In doubt.** Nodes that are new or have restarted may be unable to say whether the job has run.
+/// [`run_if_unknown`](Once::run_if_unknown) decides what happens then.
 #[derive(Clone, Debug)]
 #[must_use = "a job does nothing until it begins"]
 pub struct Once {
     pub(crate) mutex: Mutex,
-    period: Duration,
+    cadence: Cadence,
     at_most_once: bool,
     runs_if_unknown: Option<bool>,
+}
+
+/// When a job runs.
+#[derive(Clone, Debug)]
+enum Cadence {
+    Period(Duration),
+    #[cfg(feature = "schedule")]
+    Schedule(Result<std::sync::Arc<schedule::Schedule>, InvalidOption>),
+    /// At one time of a schedule: that of a call that has arrived.
+    Time(ScheduledTime),
 }
 
 option_methods!([] Once, mutex.options);
@@ -68,13 +87,17 @@ impl Redsync {
     ///
     /// The job runs under the lock of the same name. A wrong name or period is an error when the job first begins.
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
-        Once { mutex: self.mutex(name), period, at_most_once: false, runs_if_unknown: None }
+        Once::new(self.mutex(name), Cadence::Period(period))
     }
 }
 
 impl Once {
+    const fn new(mutex: Mutex, cadence: Cadence) -> Self {
+        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None }
+    }
+
     /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
-    /// If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
+    /// With a schedule, the default is until the next time. If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
     /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(options);
@@ -87,10 +110,12 @@ impl Once {
         Self { at_most_once: true, ..self }
     }
 
-    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it. Default: an
-    /// error, for up to two thirds of a period.
+    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it.
     ///
-    /// The error ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
+    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By default it
+    /// then runs, or with [`at_most_once`](Once::at_most_once) fails.
+    ///
+    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
     /// [`at_most_once`](Once::at_most_once), it does not end earlier.
     ///
     /// A node that restarted and still has the record of an earlier run counts as having kept its data. That is not enough for
@@ -169,12 +194,28 @@ impl Once {
     ///
     /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
-        let began = self.mutex.redsync.engine.clock.now();
-        let Some(JobCall { arrival, came_in, .. }) = self.call().await? else { return Ok(None) };
-        let guard = self.mutex.lock_with(self.lock().settings()?, Some(began)).await?;
+        match self.call_and_lock().await? {
+            Some((call, guard, limit)) => call.turn(guard, limit).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the caller's limit.
+    async fn call_and_lock(&self) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
+        let (clock, wait) = (&*self.mutex.redsync.engine.clock, &self.mutex.options.wait);
+        let began = clock.now();
+        let Some(call) = self.call().await? else { return Ok(None) };
+        let next = call.job.time_until_next().filter(|_| wait.is_unbounded()).map(|left| clock.now() + left);
+        let guard = match until(clock, next, self.mutex.lock_with(self.lock().settings()?, Some(began))).await
+        {
+            Some(guard) => guard?,
+            None if call.is_done().await.unwrap_or(false) => return Ok(None),
+            // The error names the holder.
+            None => self.lock().wait(Wait::tries(1)).lock().await?,
+        };
         // A caller that waits out the nodes' doubt may end a second after its limit.
-        let limit = Some(self.mutex.options.wait.first_try(began)).filter(|_| !arrival.has_waited_out_doubt);
-        self.turn(guard, came_in, arrival, limit.unwrap_or(TryLimit::None)).await
+        let limit = if call.arrival.has_waited_out_doubt { TryLimit::None } else { wait.first_try(began) };
+        Ok(Some((call, guard, limit)))
     }
 
     /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns `None` if the job has run.
@@ -188,10 +229,15 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn call(&self) -> Result<Option<JobCall>, Error> {
-        let records = self.records()?;
+        let job = self.for_this_call()?;
+        let records = job.records()?;
         let mut arrival =
             Arrival { at: records.engine.begin_call()?, is_called: None, has_waited_out_doubt: false };
         let mut queried = records.query_once(None).await;
+        if let Err(Undecided { error, early_by: Some(early_by), .. }) = queried {
+            records.wait_for_clocks(early_by).await.ok_or(error)?;
+            queried = records.query_once(None).await;
+        }
         if let Err(Undecided { wait: Some(wait), .. }) = queried {
             if let Some(end) = records.end_of_doubt(wait) {
                 // Treats the caller as arriving at the moment when the nodes can decide.
@@ -199,7 +245,7 @@ impl Once {
             } else if records.in_time(self.is_idle(&records)).await == Some(true) {
                 // A holder may have recorded a run and released the lock since the first query.
                 queried = match records.query_once(None).await {
-                    Err(Undecided { error, wait: Some(_) }) => return Err(error),
+                    Err(Undecided { error, wait: Some(_), .. }) => return Err(error),
                     queried => queried,
                 };
             }
@@ -210,7 +256,7 @@ impl Once {
             Ok(status) => {
                 // If this fails, the job may be due early.
                 records.in_time(records.record_call(&status)).await;
-                let JobStatus::Due(due) = status else { return Ok(None) };
+                let Some(due) = records.if_due(&status) else { return Ok(None) };
                 (came_in, arrival.is_called) = (Some(due.time), Some(due.is_called));
             }
             Err(Undecided { error, .. }) if records.engine.time_until(records.limit.end()).is_zero() => {
@@ -218,7 +264,7 @@ impl Once {
             }
             Err(_) => {}
         }
-        Ok(Some(JobCall { job: self.clone(), arrival, came_in }))
+        Ok(Some(JobCall { job, arrival, came_in }))
     }
 
     /// True if the job's lock is free, so that no holder is about to record a run.
@@ -242,7 +288,9 @@ impl Once {
     /// As [`begin`](Once::begin).
     pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
         let arrival = Arrival { at: guard.requested_at, is_called: None, has_waited_out_doubt: false };
-        self.turn(guard, came_in, arrival, TryLimit::None).await
+        let waited = self.mutex.redsync.engine.clock.now().saturating_since(arrival.at);
+        let job = self.for_call_at(came_in.unwrap_or_else(|| self.wall_clock().saturating_sub(waited)))?;
+        job.turn(guard, came_in, arrival, TryLimit::None).await
     }
 
     async fn turn(
@@ -258,7 +306,7 @@ impl Once {
             let reason = format!("it is of lock {:?}, not {:?}", guard.name(), records.job);
             return Err(InvalidOption::new("guard", reason).into());
         }
-        let JobStatus::Due(due) = records.query(Some(arrival)).await? else {
+        let Some(due) = records.if_due(&records.query(Some(arrival)).await?) else {
             // The next waiter reads the records itself. If the release fails, the lock expires.
             let _ = guard.unlock().await;
             return Ok(None);
@@ -270,9 +318,15 @@ impl Once {
         }
         // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock. Otherwise another caller may have run it.
         guard.lost().check()?;
-        let recorded_until = self.at_most_once.then(|| began + self.period);
+        let recorded_until = self.at_most_once.then(|| match records.rule {
+            Rule::Period(period) => began + period.length(),
+            Rule::Time(_) => began + Duration::MAX,
+        });
         let scheduled = came_in.unwrap_or(due.time);
         let guess = due.guess.or(arrival.has_waited_out_doubt.then_some(Guess::Waited));
+        if guess.is_some() {
+            events::job_in_doubt(&records.job, true);
+        }
         Ok(Some(Turn { guard, record: PendingRecord { records, began, scheduled, guess, recorded_until } }))
     }
 
@@ -332,7 +386,53 @@ impl Once {
     }
 
     fn records(&self) -> Result<RunRecords, Error> {
-        RunRecords::of(&self.lock(), self.period, self.at_most_once, self.runs_if_unknown)
+        RunRecords::of(
+            &self.lock(),
+            self.rule_at(self.wall_clock())?,
+            self.at_most_once,
+            self.runs_if_unknown,
+        )
+    }
+
+    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For the command.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOption`] for a wrong schedule or period.
+    #[doc(hidden)]
+    pub fn for_this_call(&self) -> Result<Self, Error> {
+        self.for_call_at(self.wall_clock())
+    }
+
+    /// For the result of [`for_this_call`](Self::for_this_call): how long until the next scheduled time.
+    #[doc(hidden)]
+    pub fn time_until_next(&self) -> Option<Duration> {
+        let Cadence::Time(time) = self.cadence else { return None };
+        Some(Duration::from_secs(time.until).saturating_sub(self.wall_clock()))
+    }
+
+    fn for_call_at(&self, now: Duration) -> Result<Self, Error> {
+        Ok(match self.rule_at(now)? {
+            Rule::Period(_) => self.clone(),
+            Rule::Time(time) => Self { cadence: Cadence::Time(time), ..self.clone() },
+        })
+    }
+
+    #[cfg_attr(
+        not(feature = "schedule"),
+        expect(unused_variables, reason = "only a schedule needs the time")
+    )]
+    fn rule_at(&self, now: Duration) -> Result<Rule, InvalidOption> {
+        Ok(match &self.cadence {
+            Cadence::Period(period) => Rule::Period(Period::new(*period)?),
+            #[cfg(feature = "schedule")]
+            Cadence::Schedule(schedule) => Rule::Time(schedule.clone()?.time_of_call(now)?),
+            Cadence::Time(time) => Rule::Time(*time),
+        })
+    }
+
+    fn wall_clock(&self) -> Duration {
+        Duration::from_micros(self.mutex.redsync.engine.clock.wall_micros())
     }
 }
 
@@ -356,7 +456,11 @@ impl JobCall {
     ///
     /// As [`Once::begin`].
     pub async fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
-        self.job.turn(guard, self.came_in, self.arrival, TryLimit::None).await
+        self.turn(guard, TryLimit::None).await
+    }
+
+    async fn turn(self, guard: Guard, limit: TryLimit) -> Result<Option<Turn>, Error> {
+        self.job.turn(guard, self.came_in, self.arrival, limit).await
     }
 
     /// True if a run is recorded that makes this call needless. It takes no lock, and changes nothing.
@@ -380,7 +484,7 @@ impl JobCall {
     }
 }
 
-/// The right to do a job in one period: what [`Once::begin`] returns.
+/// The right to do one run of a job: what [`Once::begin`] returns.
 ///
 /// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the next caller gets the
 /// turn.
@@ -397,7 +501,9 @@ impl Turn {
         &self.guard
     }
 
-    /// The scheduled time of this run, as the time since 1970 in UTC. It is the caller's arrival plus an eleventh of a period,
+    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
+    ///
+    /// With a period, it is the caller's arrival plus an eleventh of a period,
     /// rounded down to a multiple of the period.
     ///
     /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day when clocks go
@@ -424,7 +530,7 @@ impl Turn {
         self.guard.run(work).await
     }
 
-    /// Records that the job is done in this period, and releases the lock.
+    /// Records that the job has run, and releases the lock.
     ///
     /// # Errors
     ///

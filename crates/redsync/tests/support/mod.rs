@@ -1,6 +1,7 @@
 //! Shared by the integration tests: connecting to the testkit's servers, waiting and reading errors.
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
+pub(crate) mod calendar;
 pub(crate) mod delayed_node;
 pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::columns::{fence, now_nanos};
 use super::lock::{FileStep, load, load_lease};
 use super::queue::{length, shown};
+use super::run_records::is_record;
 use super::store::Store;
 use crate::node::place::{acquired, no_places};
 use crate::node::{
@@ -26,7 +27,15 @@ impl Store {
             return Ok(Acquired::Taken(holder));
         }
         self.reserve_space()?;
-        acquired(self.step(name, Some(token), |step| step.acquire(&claim))?)
+        let step = |store: &mut Self| acquired(store.step(name, Some(token), |step| step.acquire(&claim))?);
+        if !is_record(name) {
+            return step(self);
+        }
+        // A record must survive a power failure too.
+        self.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
+        let acquired = step(self);
+        let _ = self.read(|connection| connection.pragma_update(None, "synchronous", "NORMAL"));
+        acquired
     }
 
     pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {

@@ -15,6 +15,7 @@ use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use super::boot::began;
 use super::columns::{micros, now_nanos};
+use super::run_records::Records;
 use crate::clock::Clock;
 use crate::sys::Boot;
 
@@ -42,7 +43,9 @@ pub(super) fn prepare(connection: &mut Connection, boot: &Boot, clock: &dyn Cloc
         transaction.execute_batch(ADDITIONS)?;
         // Read here, because others may have taken locks while this process waited for the transaction.
         let now = now_nanos(clock);
-        boot.register(&transaction, now, began(clock))?;
+        let (records, began) = (Records::read(&transaction)?, began(clock));
+        boot.register(&transaction, now, began)?;
+        records.restore(&transaction, &boot.id_for_rows(&transaction)?, now, began)?;
         transaction.execute("DELETE FROM redsync_leases WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_readers WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_line WHERE deadline <= ?1", [now])?;

@@ -1,36 +1,41 @@
-//! Reading and writing the records of a job's runs and calls (protocol §12).
+//! Reading and writing the records of a job's runs on all nodes (protocol §12).
 //!
-//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls it a *mark*. Only the next run
-//! releases it. Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
+//! Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
+//! `period_records` and `schedule_records` have the two kinds of record.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::{period_records, schedule_records};
 use crate::clock::until;
 use crate::engine::Engine;
-use crate::engine::broadcast::{Returned, uptime_if};
 use crate::error::{Error, NodeError, Operation};
-use crate::events::RequestKind;
+use crate::events::{self, RequestKind};
 use crate::lock::mutex::Mutex;
-use crate::node::{Claim, Holder, Node, NodeFault, Succession, TimeLeft, Uptime};
-use crate::protocol::{
-    Expiry, Instant, InvalidOption, JobVote, KnownRun, LockName, Period, RequestTimeout, Token,
-};
+use crate::node::{Holder, Look, NodeFault, Uptime};
+use crate::protocol::{Expiry, Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime};
 use crate::settings::AttemptConfig;
-use crate::sync::join_all;
 use crate::wait::TryLimit;
+
+/// What decides whether a call is due.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Rule {
+    Period(Period),
+    /// The call is for this time of a schedule.
+    Time(ScheduledTime),
+}
 
 /// Access to the run records of one job.
 #[derive(Debug)]
 pub(super) struct RunRecords {
     pub(super) engine: Arc<Engine>,
     pub(super) job: LockName,
-    period: Period,
+    pub(super) rule: Rule,
     /// The template for writing a record. The record's name and expiry depend on the time, and are set for each write.
-    config: AttemptConfig,
-    at_most_once: bool,
+    pub(super) config: AttemptConfig,
+    pub(super) at_most_once: bool,
     /// What to do if no node can say whether the job has run. `None` for an error.
-    runs_if_unknown: Option<bool>,
+    pub(super) runs_if_unknown: Option<bool>,
     /// The limit for queries. It never cuts the write of a run short.
     pub(super) limit: TryLimit,
 }
@@ -46,10 +51,12 @@ pub(super) enum JobStatus {
 /// A job that is to be done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Due {
-    /// The scheduled time of the current period.
+    /// The scheduled time, or that of the current period.
     pub(super) time: Duration,
     /// True if a node knows of a call within the last [`Period::silence`].
     pub(super) is_called: bool,
+    /// True if a node has the record of an earlier time of the same schedule.
+    pub(super) has_run_before: bool,
     pub(super) guess: Option<Guess>,
 }
 
@@ -63,6 +70,8 @@ pub enum Guess {
     RunIfUnknown,
     /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until the job was due in any case.
     Waited,
+    /// The job has a schedule, and the nodes have started since five minutes before its time.
+    Restarted,
 }
 
 /// When a caller arrived. It gets a turn only if the job was due then.
@@ -81,6 +90,8 @@ pub(super) struct Undecided {
     pub(super) error: Error,
     /// How long until they know, if a majority has answered and the cause is lost data.
     pub(super) wait: Option<Duration>,
+    /// How long until the nodes accept a run of the scheduled time, if their clocks are the cause.
+    pub(super) early_by: Option<Duration>,
 }
 
 /// The run that keeps a job from being due.
@@ -97,11 +108,10 @@ impl RunRecords {
     /// The records of the job that runs under `mutex`.
     pub(super) fn of(
         mutex: &Mutex,
-        period: Duration,
+        rule: Rule,
         at_most_once: bool,
         runs_if_unknown: Option<bool>,
     ) -> Result<Self, Error> {
-        let period = Period::new(period)?;
         let engine = Arc::clone(&mutex.redsync.engine);
         let settings = mutex.clone().renew(false).settings()?;
         // A record has no fence, so the ticket is not used.
@@ -109,9 +119,12 @@ impl RunRecords {
             engine.node_clocks.time(&engine.clock, engine.clock.now())
         })?;
         // Fails if the job's name is too long to derive the names of its records.
-        period.mark_of(&settings.name, u64::MAX)?;
+        match rule {
+            Rule::Period(period) => _ = period.mark_of(&settings.name, u64::MAX)?,
+            Rule::Time(_) => _ = ScheduledTime::names(&settings.name)?,
+        }
         let (job, limit) = (settings.name.clone(), settings.options.wait.first_try(engine.clock.now()));
-        Ok(Self { engine, job, period, config, at_most_once, runs_if_unknown, limit })
+        Ok(Self { engine, job, rule, config, at_most_once, runs_if_unknown, limit })
     }
 
     /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and learns whether the job was due then.
@@ -123,16 +136,32 @@ impl RunRecords {
             Some(arrival) => began.max(arrival.at) + self.expiry(),
             None => self.config.options().wait.end(began).unwrap_or(began),
         };
-        let query = || async { self.query_connected(arrival).await.map_err(|undecided| undecided.error) };
+        let query = || async {
+            match self.query_connected(arrival).await {
+                // The doubt about a scheduled time never ends.
+                Err(Undecided { error, wait: Some(Duration::MAX), .. }) => Ok(Err(error)),
+                queried => queried.map(Ok).map_err(|undecided| undecided.error),
+            }
+        };
         let end = self.limit.end().map_or(end, |limit| limit.min(end));
-        self.engine.with_retries(&self.config.settings, self.limit, end, query).await
+        self.engine.with_retries(&self.config.settings, self.limit, end, query).await?
     }
 
     /// As [`query`](Self::query), without a retry.
     pub(super) async fn query_once(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
         let connected = self.engine.connect_within(&self.config.settings, self.limit).await;
-        connected.map_err(|error| Undecided { error, wait: None })?;
+        connected.map_err(|error| Undecided { error, wait: None, early_by: None })?;
         self.query_connected(arrival).await
+    }
+
+    /// Returns what `status` says of a job that is due. Reports a skip that rests on a guess.
+    pub(super) fn if_due(&self, status: &JobStatus) -> Option<Due> {
+        match status {
+            JobStatus::Due(due) => return Some(*due),
+            JobStatus::Done(None) => events::job_in_doubt(&self.job, false),
+            JobStatus::Done(Some(_)) => {}
+        }
+        None
     }
 
     /// Runs `query`, unless the limit comes first.
@@ -142,120 +171,55 @@ impl RunRecords {
     }
 
     async fn query_connected(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
-        let (mut votes, mut errors, mut due) = (Vec::new(), Vec::new(), Due::default());
-        let (period, quorum, is_guarded) =
-            (self.period, self.engine.quorum, self.config.settings.restart_guard);
-        let waited =
-            || arrival.map_or(Duration::ZERO, |arrival| self.engine.clock.now().saturating_since(arrival.at));
-        let mut answers =
-            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), self.query_timeout(), |node| {
-                let (job, waited) = (self.job.clone(), waited());
-                async move {
-                    let mut stored = NodeRecords::read(&*node, &job, period).await?;
-                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between then shows in the uptime.
-                    if is_guarded {
-                        stored.run.uptime =
-                            effective_uptime(&*node, &job, period, stored.micros, waited).await?;
-                    }
-                    Ok(stored)
-                }
-            });
-        let mut is_uptime_hidden = false;
-        while let Some((index, returned)) = answers.next().await {
-            let Ok(mut stored) = returned.map_err(|error| errors.push(error)) else { continue };
-            due.is_called |= stored.run.is_called;
-            due.time = due.time.max(period.time_of(period.number_at(stored.micros)));
-            stored.run.is_called = stored.needs_whole_period
-                || arrival.and_then(|arrival| arrival.is_called).unwrap_or(stored.run.is_called);
-            let vote = period.vote(stored.run, waited(), self.at_most_once);
-            if let JobVote::Unknown { wait } = vote {
-                // Waiting does not help if the node does not report its uptime.
-                let wait = (stored.run.uptime != Uptime::Unknown).then_some(wait);
-                is_uptime_hidden |= wait.is_none();
-                errors.push(NodeError::Withheld { node: self.node_name(index), wait });
-            }
-            votes.push(vote);
-            match JobVote::decide(&votes, quorum) {
-                Some(JobVote::Ran) => return Ok(JobStatus::Done(stored.last_run(period))),
-                Some(_) => return Ok(JobStatus::Due(due)),
-                None => {}
-            }
-        }
-        if JobVote::is_presumed_due(&votes, quorum) {
-            return Ok(JobStatus::Due(Due { guess: Some(Guess::NewPeriod), ..due }));
-        }
-        let wait = JobVote::wait_for_majority(&votes, quorum);
-        match self.runs_if_unknown.filter(|_| wait.is_some()) {
-            Some(true) => Ok(JobStatus::Due(Due { guess: Some(Guess::RunIfUnknown), ..due })),
-            Some(false) => Ok(JobStatus::Done(None)),
-            None => Err(Undecided {
-                error: self.engine.no_quorum(Some(self.job.clone()), Operation::Lock, errors),
-                wait: wait.filter(|_| !is_uptime_hidden),
-            }),
+        match self.rule {
+            Rule::Period(period) => self.query_period(period, arrival).await,
+            Rule::Time(time) => self.query_time(time).await,
         }
     }
 
-    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the caller should not wait for that.
-    ///
-    /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one more. A longer wait would hold
-    /// the lock without visible progress, and move the run far from its scheduled time.
-    pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
-        let now = self.engine.clock.now();
-        let most = now + self.expiry() * 2;
-        let limit = self.config.options().wait.end(now).map_or(most, |end| end.min(most));
-        // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have run just before the caller arrived.
-        // The extra second is there because servers report their uptime in whole seconds.
-        (!self.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
-    }
-
-    /// Records a call that found `status`. Skips it if the last or the current run began less than a third of a period ago,
-    /// because callers that arrive together count as one call.
-    pub(super) async fn record_call(&self, status: &JobStatus) -> Result<(), Error> {
-        let age = match status {
-            JobStatus::Done(last) => last.as_ref().map(|last| self.period.length() - last.due_in),
-            JobStatus::Due(_) => self.age_of_work().await,
-        };
-        if age.is_none_or(|age| age < self.period.third()) {
-            return Ok(());
+    /// The result of a query in which these `nodes` gave no vote. `doubt` is how long lost data prevents one.
+    pub(super) fn undecided(&self, nodes: Vec<NodeError>, doubt: Option<Duration>) -> Undecided {
+        let mut error = self.engine.no_quorum(Some(self.job.clone()), Operation::Lock, nodes);
+        if let Error::NoQuorum { is_job_in_doubt, .. } = &mut error {
+            *is_job_in_doubt = doubt.is_some();
         }
-        // All callers renew one lease, so they have one token.
-        let (name, token) = (self.period.call_of(&self.job)?, Token::from_text("@callers")?);
-        let claim = Claim::new(name, token, Expiry::new(self.period.silence())?);
-        self.engine
-            .await_majority(
-                &self.job,
-                self.engine.send_record(&claim, self.timeout()),
-                |_, returned: Returned<_>| returned.map(drop),
-            )
-            .await
-    }
-
-    /// How long ago the holder of the job's lock requested it, according to the first node that replies.
-    async fn age_of_work(&self) -> Option<Duration> {
-        let mut replies = self.engine.look(&self.job, self.engine.everyone(), self.timeout());
-        let snapshot = loop {
-            if let (_, Ok(snapshot)) = replies.next().await? {
-                break snapshot;
-            }
-        };
-        self.engine.finish_in_background(false, replies.finish());
-        Some(
-            Duration::from_micros(snapshot.micros?)
-                .saturating_sub(Duration::from_millis(snapshot.holder?.since()?)),
-        )
+        Undecided { error, wait: doubt, early_by: None }
     }
 
     /// Writes the record of a run that started at `began` to a majority of nodes. Retries for one expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
+        self.write_with_retries(began).await.map_err(|mut error| {
+            if let Error::NoQuorum { is_about_record, .. } = &mut error {
+                *is_about_record = true;
+            }
+            error
+        })
+    }
+
+    async fn write_with_retries(&self, began: Instant) -> Result<(), Error> {
         let end = self.engine.begin_call()? + self.expiry();
+        let (rule, at_most_once, mut claim) = (self.rule, self.at_most_once, self.config.claim.clone());
+        if let Rule::Time(time) = rule {
+            claim.token = schedule_records::token_of(time, &claim.token, self.engine.clock.wall_micros())?;
+        }
         loop {
             let ago = self.engine.clock.now().saturating_since(began);
-            let (job, period, mut claim) = (self.job.clone(), self.period, self.config.claim.clone());
-            claim.expiry = Expiry::new(period.mark_expiry(ago))?;
+            if let Rule::Period(period) = rule {
+                claim.expiry = Expiry::new(period.mark_expiry(ago))?;
+            }
             let answers =
                 self.engine.broadcast(RequestKind::Acquire, self.engine.everyone(), self.timeout(), |node| {
-                    let (job, claim) = (job.clone(), claim.clone());
-                    async move { write_on(&*node, &job, period, claim, ago).await }
+                    let (job, claim) = (self.job.clone(), claim.clone());
+                    async move {
+                        match rule {
+                            Rule::Period(period) => {
+                                period_records::write_on(&*node, &job, period, claim, ago).await
+                            }
+                            Rule::Time(time) => {
+                                schedule_records::write_on(&*node, &job, time, claim, at_most_once).await
+                            }
+                        }
+                    }
                 });
             let engine = Arc::clone(&self.engine);
             // SAFETY RULE (protocol §12): a write does not count during a failover, while another server may answer for the node
@@ -268,126 +232,37 @@ impl RunRecords {
                 };
                 Err(NodeError::Withheld { node: engine.nodes[index].to_string(), wait })
             };
-            let Err(error) = self.engine.await_majority(&job, answers, on_reply).await else { return Ok(()) };
+            let Err(error) = self.engine.await_majority(&self.job, answers, on_reply).await else {
+                return Ok(());
+            };
             self.engine.pause_before_retry(error, end).await?;
         }
     }
 
-    fn expiry(&self) -> Duration {
+    pub(super) fn expiry(&self) -> Duration {
         self.config.timing.expiry.as_duration()
     }
 
-    fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
     }
 
     /// A query takes two round trips. It gets some time even at the limit, because the caller may have the lock.
-    fn query_timeout(&self) -> Duration {
+    pub(super) fn query_timeout(&self) -> Duration {
         let least = (self.engine.patience(&self.config.settings, self.limit) * 2).max(RequestTimeout::LEAST);
         self.timeout().min(self.engine.time_until(self.limit.end()).max(least))
     }
 
-    fn node_name(&self, index: usize) -> String {
+    pub(super) fn node_name(&self, index: usize) -> String {
         self.engine.nodes[index].to_string()
     }
 }
 
-/// One node's records of a job.
-struct NodeRecords {
-    run: KnownRun,
-    /// The node's clock.
-    micros: u64,
-    /// All run records on the node, the latest first.
-    records: Vec<(LockName, Holder)>,
-    /// True if the latest record identifies only a period, not the start of a run. The job is then never due early.
-    needs_whole_period: bool,
+pub(super) fn clock_of(look: &Look) -> Result<u64, NodeFault> {
+    look.micros.ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))
 }
 
-impl NodeRecords {
-    /// Reads all records. Sets the uptime to `Unbroken`; a caller that needs the real one fills it in.
-    async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Self, NodeFault> {
-        let calls = node.inspect(&named(period.call_of(job))?).await?;
-        let micros = calls.micros.ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))?;
-        let read = |number| async move {
-            let name = named(period.mark_of(job, number))?;
-            let Some(holder) = node.inspect(&name).await?.holder else { return Ok::<_, NodeFault>(None) };
-            let left = if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO };
-            Ok(Some((period.read_mark(number, left, micros), (name, holder))))
-        };
-        // Sends all requests concurrently, so that they cost one round trip.
-        let results = join_all(period.numbers_of_marks(micros).map(read)).await;
-        let mut records = results.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
-        records.sort_by_key(|((ago, _), _)| *ago);
-        let (ago, needs_whole_period) = records.first().map(|(read, _)| *read).unzip();
-        let (is_called, present) = (calls.holder.is_some(), period.since_its_start(micros));
-        Ok(Self {
-            run: KnownRun { ago, is_called, uptime: Uptime::Unbroken, present },
-            micros,
-            records: records.into_iter().map(|(_, record)| record).collect(),
-            needs_whole_period: needs_whole_period.unwrap_or(false),
-        })
-    }
-
-    fn last_run(mut self, period: Period) -> Option<LastRun> {
-        let due_in = period.wait(self.run.ago?, true);
-        Some(LastRun { holder: self.records.swap_remove(0).1, due_in })
-    }
-}
-
-/// Returns for how long `node` has lost no record that matters to a caller that has `waited`. `micros` is the node's clock.
-///
-/// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this reads the uptime of each record's
-/// server, not that of the lock's.
-async fn effective_uptime(
-    node: &dyn Node,
-    job: &LockName,
-    period: Period,
-    micros: u64,
-    waited: Duration,
-) -> Result<Uptime, NodeFault> {
-    let mut least = None;
-    for number in period.numbers_of_marks(micros).filter(|number| *number <= period.number_at(micros)) {
-        // A run with this record's number began at least this long ago.
-        let over_for = period.since_start_of(number + 1, micros);
-        if over_for >= period.length() + waited {
-            break;
-        }
-        let uptime = match node.uptime(&named(period.mark_of(job, number))?).await? {
-            Uptime::Unbroken => continue,
-            Uptime::Unknown => return Ok(Uptime::Unknown),
-            Uptime::Contested(_) => over_for,
-            Uptime::AtLeast(uptime) => uptime.max(over_for),
-        };
-        least = Some(uptime.min(least.unwrap_or(uptime)));
-    }
-    Ok(least.map_or(Uptime::Unbroken, Uptime::AtLeast))
-}
-
-/// Writes the record of a run that began `ago` to one node. A node that has the record of a later run keeps that one.
-async fn write_on(
-    node: &dyn Node,
-    job: &LockName,
-    period: Period,
-    mut claim: Claim,
-    ago: Duration,
-) -> Result<Uptime, NodeFault> {
-    let stored = NodeRecords::read(node, job, period).await?;
-    let later = stored.records.first().filter(|_| stored.run.ago.is_some_and(|stored_ago| stored_ago < ago));
-    if let Some((name, _)) = later {
-        return uptime_if(node.may_fail_over(), node, name).await;
-    }
-    // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide the loss of the new record.
-    for (name, holder) in stored.records.iter().filter(|(_, holder)| holder.token() != claim.token.as_str()) {
-        if let Ok(token) = Token::from_text(holder.token()) {
-            node.release(name, &token, Succession::HandOver).await?;
-        }
-    }
-    claim.name = named(period.mark_of(job, period.number_of_new_mark(stored.micros, ago)))?;
-    node.acquire(&claim).await?;
-    uptime_if(node.may_fail_over(), node, &claim.name).await
-}
-
-fn named(name: Result<LockName, InvalidOption>) -> Result<LockName, NodeFault> {
+pub(super) fn named<T>(name: Result<T, InvalidOption>) -> Result<T, NodeFault> {
     name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
 }
 

@@ -180,7 +180,7 @@ impl PermitAcquisition {
         match error {
             Error::Taken { .. } => self.taken(),
             Error::NoQuorum { operation, total, nodes, .. } => {
-                Error::NoQuorum { name: Some(name), operation, total, nodes }
+                Error::no_quorum(Some(name), operation, total, nodes)
             }
             error => error,
         }

@@ -1,0 +1,133 @@
+//! `redsync once --schedule`, and what it shares with `--every`.
+
+use std::fs;
+
+use redsync::clock::{Clock, SystemClock};
+use redsync_testkit::{RedisServer, servers};
+use serde_json::Value;
+
+use crate::support::{Machine, Outcome, finish};
+
+/// No test runs across a time of this schedule.
+const RARELY: &str = "0 0 29 2 */7";
+
+fn once(machine: &Machine, options: &str, script: &str) -> Outcome {
+    let words = ["once", "--schedule", RARELY].into_iter().chain(options.split_whitespace());
+    finish(machine.command(words.chain(["job", "-c", script])).env("TZ", "UTC"))
+}
+
+#[test]
+fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let outcomes = ["exit 3", "echo $REDSYNC_SCHEDULED", "echo again"]
+        .map(|script| once(&machine, "--owner web-1", script));
+    let results = outcomes.each_ref().map(|outcome| (outcome.code, outcome.stdout.as_str()));
+    assert_eq!(results, [(Some(3), ""), (Some(0), "1078012800\n"), (Some(0), "")]);
+    assert!(
+        outcomes[1].stderr.contains("may have run already") && outcomes[2].stderr.contains("ran on web-1")
+    );
+
+    server.command(&["ACL", "SETUSER", "default", "-scan"]);
+    let status = machine.redsync(["status", "job"]).stdout;
+    let line = "last ran for 2004-02-29T00:00:00Z, on web-1; its next time is 2032-02-29T00:00:00Z";
+    assert!(status.contains(line), "{status}");
+    let status: Value = serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();
+    assert_eq!(status["last_run"]["scheduled"], 1_078_012_800);
+    server.command(&["ACL", "SETUSER", "default", "+scan"]);
+    assert_eq!(machine.redsync(["ls"]).stdout, "");
+}
+
+#[test]
+fn machines_in_other_time_zones_share_a_run() {
+    let machine = Machine::new();
+    // Each of these zones is hours away from the scheduled time.
+    let schedule = format!("0 {} * * *", (SystemClock.wall_micros() / 3_600_000_000 + 12) % 24);
+    let runs = ["UTC", "Etc/GMT+6", "Etc/GMT-6"].map(|zone| {
+        let mut command = machine.command(["once", "--schedule", &schedule, "job", "echo", "ran"]);
+        finish(command.env("TZ", zone)).stdout
+    });
+    assert_eq!(runs, ["ran\n", "", ""]);
+}
+
+#[test]
+fn a_wrong_schedule_is_a_usage_error_that_names_the_field() {
+    let machine = Machine::with_urls("redis://127.0.0.1:1");
+    for (words, zone, said) in [
+        (&["--schedule", "30 24 * * *"][..], "UTC", "the hour is \"24\""),
+        (&["--schedule", "0 0 30 2 *"], "UTC", "never comes"),
+        (&["--schedule", "@daily"], "Europe/Berln", "\"Europe/Berln\" in TZ is unknown"),
+        (&["--schedule", "@daily", "--every", "24h"], "UTC", "cannot be used with"),
+        (&["--every", "@daily"], "UTC", "write --schedule"),
+        (&["--every", "30 2 * * *"], "UTC", "write --schedule"),
+        (&[], "UTC", "--schedule"),
+    ] {
+        let outcome = finish(machine.command([&["once"], words, &["job", "true"]].concat()).env("TZ", zone));
+        assert!(outcome.code == Some(64) && outcome.stderr.contains(said), "{words:?}: {outcome}");
+    }
+}
+
+#[test]
+fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let refused = once(&machine, "-q --at-most-once", "echo paid");
+    assert_eq!((refused.code, &*refused.stdout), (Some(69), ""), "{refused}");
+    assert!(
+        refused.said().contains("for this scheduled time") && refused.said().contains("--unknown run"),
+        "{refused}"
+    );
+
+    let by_period =
+        machine.redsync("once -q --at-most-once --unknown skip --every 24h job echo paid".split(' '));
+    for skipped in [once(&machine, "-q --at-most-once --unknown skip", "echo paid"), by_period] {
+        assert_eq!((skipped.code, &*skipped.stdout), (Some(0), ""), "{skipped}");
+        assert!(skipped.stderr.contains("is skipped, because --unknown skip"), "{skipped}");
+    }
+}
+
+#[test]
+fn a_program_that_cannot_start_does_not_use_up_the_run_of_at_most_once() {
+    for when in [["--schedule", RARELY], ["--every", "24h"]] {
+        let machine = Machine::new();
+        fs::write(machine.path("text"), "#!/no/such/shell\n").unwrap();
+        machine.install(machine.path("text"), "script", "755");
+        let code = |program| {
+            machine.redsync([&["once", "--at-most-once"], &when[..], &["job", program]].concat()).code
+        };
+        let codes = ["no-such-program", "./text", "./script", "false", "no-such-program"].map(code);
+        assert_eq!(codes, [127, 126, 127, 1, 0].map(Some), "{when:?}");
+    }
+}
+
+#[test]
+fn a_waiter_gives_up_at_the_next_time() {
+    let machine = Machine::new();
+    let _holder = machine.hold("job");
+    let outcome = machine.redsync(["once", "--schedule", "*/2 * * * * *", "job", "true"]);
+    assert!(
+        outcome.code == Some(75) && outcome.stderr.contains("until the next scheduled time"),
+        "{outcome}"
+    );
+}
+
+#[test]
+fn a_job_whose_record_is_forced_is_due_again() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers);
+    let by_period = || machine.redsync("once --every 24h daily echo ran".split(' '));
+    assert_eq!([once(&machine, "", "echo ran").stdout, by_period().stdout], ["ran\n"; 2]);
+    // This node has it under the other name.
+    let token = servers.iter().find_map(|server| server.get("job:done:at:0")).unwrap();
+    servers[..2].iter().for_each(|server| server.set("job:done:at:0", &token, Some(600_000)));
+    servers[2].command(&["DEL", "job:done:at:0"]);
+    servers[2].set("job:done:at:1", &token, Some(600_000));
+    let daily = servers.iter().flat_map(RedisServer::keys).find(|key| key.starts_with("daily:done")).unwrap();
+
+    for record in ["job:done:at:0", &daily] {
+        let outcome = machine.redsync(["unlock", "--force", "--yes", record]);
+        assert!(outcome.stdout.contains("the job is due again"), "{outcome}");
+    }
+
+    assert_eq!([once(&machine, "", "echo ran").stdout, by_period().stdout], ["ran\n"; 2]);
+}

@@ -1,0 +1,159 @@
+//! The five or six fields of a crontab's line, and the next date and time that they match.
+
+use jiff::civil::{Date, DateTime};
+
+/// For each field, a bit for each value that matches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cron {
+    seconds: u64,
+    minutes: u64,
+    hours: u64,
+    days: u64,
+    months: u64,
+    weekdays: u64,
+    /// True if a day must match both of its fields. cron says so if one of them begins with `*`.
+    needs_both_days: bool,
+    /// True if neither the minute nor the hour begins with `*`. That matters when the clocks change.
+    pub(super) is_fixed: bool,
+}
+
+impl Cron {
+    /// The error is the reason why `words` are no schedule.
+    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+        let [second, minute, hour, day, month, weekday] = match *words {
+            [word] if word.starts_with('@') => {
+                return Self::parse(&nickname(word)?.split(' ').collect::<Vec<_>>());
+            }
+            [minute, hour, day, month, weekday] => ["0", minute, hour, day, month, weekday],
+            [second, minute, hour, day, month, weekday] => [second, minute, hour, day, month, weekday],
+            _ => {
+                return Err(format!(
+                    "it has {} fields; write minute, hour, day of month, month and day of week, such as '30 2 * * *'",
+                    words.len()
+                ));
+            }
+        };
+        let is_star = |field: &str| field.starts_with(['*', '?']);
+        let weekdays = WEEKDAY.parse(weekday)?;
+        Ok(Self {
+            seconds: SECOND.parse(second)?,
+            minutes: MINUTE.parse(minute)?,
+            hours: HOUR.parse(hour)?,
+            days: DAY.parse(day)?,
+            months: MONTH.parse(month)?,
+            // Sunday is both 0 and 7.
+            weekdays: weekdays | weekdays >> 7,
+            needs_both_days: is_star(day) || is_star(weekday),
+            is_fixed: !is_star(minute) && !is_star(hour),
+        })
+    }
+
+    /// The first match at or after `from`. `None` if there is none in [`LONGEST_GAP_DAYS`].
+    pub(super) fn first_from(&self, from: DateTime) -> Option<DateTime> {
+        let (mut date, mut earliest) = (from.date(), (from.hour(), from.minute(), from.second()));
+        for _ in 0..LONGEST_GAP_DAYS {
+            if self.has_day(date)
+                && let Some((hour, minute, second)) = self.first_time_from(earliest)
+            {
+                return Some(date.at(hour, minute, second, 0));
+            }
+            (date, earliest) = (date.tomorrow().ok()?, (0, 0, 0));
+        }
+        None
+    }
+
+    fn has_day(&self, date: Date) -> bool {
+        let has = |bits: u64, value: i8| bits >> value & 1 == 1;
+        if !has(self.months, date.month()) {
+            return false;
+        }
+        let (day, weekday) =
+            (has(self.days, date.day()), has(self.weekdays, date.weekday().to_sunday_zero_offset()));
+        if self.needs_both_days { day && weekday } else { day || weekday }
+    }
+
+    fn first_time_from(&self, (hour, minute, second): (i8, i8, i8)) -> Option<(i8, i8, i8)> {
+        let first = |bits: u64, from: i8| (from..60).find(|value| bits >> value & 1 == 1);
+        let same = |bits, value| first(bits, value).filter(|found| *found == value);
+        let in_minute =
+            || Some((same(self.hours, hour)?, same(self.minutes, minute)?, first(self.seconds, second)?));
+        let in_hour =
+            || Some((same(self.hours, hour)?, first(self.minutes, minute + 1)?, first(self.seconds, 0)?));
+        let in_day =
+            || Some((first(self.hours, hour + 1)?, first(self.minutes, 0)?, first(self.seconds, 0)?));
+        in_minute().or_else(in_hour).or_else(in_day)
+    }
+}
+
+/// The 29th of February falls on the same weekday again after 40 years at most.
+pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
+
+fn nickname(word: &str) -> Result<&'static str, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "@hourly" => Ok("0 * * * *"),
+        "@daily" | "@midnight" => Ok("0 0 * * *"),
+        "@weekly" => Ok("0 0 * * 0"),
+        "@monthly" => Ok("0 0 1 * *"),
+        "@yearly" | "@annually" => Ok("0 0 1 1 *"),
+        _ => Err(format!("{word:?} names no times; write @hourly, @daily, @weekly, @monthly or @yearly")),
+    }
+}
+
+struct Field {
+    name: &'static str,
+    least: u8,
+    most: u8,
+    /// The names of the values from the least on.
+    names: &'static [&'static str],
+}
+
+const SECOND: Field = Field { name: "second", least: 0, most: 59, names: &[] };
+const MINUTE: Field = Field { name: "minute", ..SECOND };
+const HOUR: Field = Field { name: "hour", most: 23, ..SECOND };
+const DAY: Field = Field { name: "day of month", least: 1, most: 31, names: &[] };
+const MONTH: Field = Field { name: "month", least: 1, most: 12, names: MONTHS };
+const WEEKDAY: Field = Field { name: "day of week", least: 0, most: 7, names: WEEKDAYS };
+
+#[rustfmt::skip]
+const MONTHS: &[&str] = &[
+    "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december",
+];
+const WEEKDAYS: &[&str] = &["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+
+impl Field {
+    /// Reads a list of `*`, `N` and `N-M`, each with an optional `/STEP`.
+    fn parse(&self, text: &str) -> Result<u64, String> {
+        let bits = text
+            .split(',')
+            .map(|part| self.parse_range(part))
+            .try_fold(0, |all, bits| bits.map(|bits| all | bits));
+        bits.map_err(|reason| format!("the {} is {text:?}, but {reason}", self.name))
+    }
+
+    fn parse_range(&self, text: &str) -> Result<u64, String> {
+        let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
+        let (first, last) = match range.split_once('-') {
+            _ if range == "*" || range == "?" => (self.least, self.most),
+            Some((first, last)) => match (self.value(first)?, self.value(last)?) {
+                // As in `sat-sun`.
+                (first @ 1.., 0) if self.names == WEEKDAYS => (first, self.most),
+                (first, last) if first > last => return Err("a range must not go backwards".to_owned()),
+                range => range,
+            },
+            None => self.value(range).map(|value| (value, if step.is_some() { self.most } else { value }))?,
+        };
+        let step = step.map_or(Some(1), |step| step.parse().ok()).filter(|step| *step > 0);
+        let step = step.ok_or("a step must be a number from 1 on")?;
+        Ok((first..=last).step_by(step).fold(0, |bits, value| bits | 1 << value))
+    }
+
+    fn value(&self, text: &str) -> Result<u8, String> {
+        let (least, most, word) = (self.least, self.most, text.to_ascii_lowercase());
+        let named = (least..).zip(self.names).find(|(_, name)| word.len() >= 3 && name.starts_with(&word));
+        let value = named.map(|(value, _)| value).or_else(|| word.parse().ok());
+        value.filter(|value| (least..=most).contains(value)).ok_or_else(|| {
+            let or_name = self.names.first().map(|name| format!(", or a name such as {}", &name[..3]));
+            format!("a value must be from {least} to {most}{}", or_name.unwrap_or_default())
+        })
+    }
+}

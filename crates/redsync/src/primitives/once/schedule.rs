@@ -1,0 +1,222 @@
+//! A schedule in its time zone, and its times.
+//!
+//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end of the gap, and
+//! one that they repeat counts the first time. A schedule with `*` for its minute or hour follows the clocks.
+
+use std::env;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::cron::{Cron, LONGEST_GAP_DAYS};
+use crate::protocol::{InvalidOption, ScheduledTime};
+
+/// Times are seconds since 1970.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    cron: Cron,
+    zone: TimeZone,
+    /// Of the text, whatever its blanks and capitals.
+    hash: u32,
+}
+
+impl Schedule {
+    pub(super) fn parse(text: &str) -> Result<Self, InvalidOption> {
+        let is_blank = |c: char| c.is_whitespace() || "\"'“”‘’\u{feff}".contains(c);
+        let words: Vec<&str> = text.split(is_blank).filter(|word| !word.is_empty()).collect();
+        let zone =
+            words.first().and_then(|word| word.strip_prefix("CRON_").unwrap_or(word).strip_prefix("TZ="));
+        let (zone, fields) = match (zone, &words[..]) {
+            // The zone had quotes around it.
+            (Some(""), [_, zone, fields @ ..]) => (Some(*zone), fields),
+            (Some(_), [_, fields @ ..]) => (zone, fields),
+            _ => (None, &words[..]),
+        };
+        let cron = Cron::parse(fields).map_err(invalid)?;
+        // FNV-1a, because it is the same in all versions.
+        let text = [zone.as_slice(), fields].concat().join(" ").to_lowercase();
+        let hash =
+            text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        Ok(Self { cron, zone: zone_named(zone).map_err(invalid)?, hash })
+    }
+
+    /// The time that a call at `now` belongs to.
+    pub(super) fn time_of_call(&self, now: Duration) -> Result<ScheduledTime, InvalidOption> {
+        let latest = self.latest(now)?;
+        if latest.is_early_for_next(now) { self.after(latest) } else { Ok(latest) }
+    }
+
+    /// The latest time that is not after `now`.
+    pub(super) fn latest(&self, now: Duration) -> Result<ScheduledTime, InvalidOption> {
+        let now = i64::try_from(now.as_secs()).map_err(|_| never())?;
+        let until = self.first_from(now + 1).ok_or_else(never)?;
+        // Bisects for the last second from which the first time is not after `now`.
+        let (mut early, mut late) = (now - LONGEST_GAP_DAYS * 86_400, now + 1);
+        while late - early > 1 {
+            let middle = early.midpoint(late);
+            if self.first_from(middle).is_some_and(|time| time <= now) {
+                early = middle;
+            } else {
+                late = middle;
+            }
+        }
+        Ok(ScheduledTime {
+            time: early.max(0).unsigned_abs(),
+            until: until.unsigned_abs(),
+            schedule: self.hash,
+        })
+    }
+
+    /// The time that follows `time`.
+    pub(super) fn after(&self, time: ScheduledTime) -> Result<ScheduledTime, InvalidOption> {
+        let until =
+            i64::try_from(time.until).ok().and_then(|until| self.first_from(until + 1)).ok_or_else(never)?;
+        Ok(ScheduledTime { time: time.until, until: until.unsigned_abs(), ..time })
+    }
+
+    /// The first time at or after `from`.
+    fn first_from(&self, from: i64) -> Option<i64> {
+        let at = |second| Timestamp::from_second(second).ok();
+        let offset_at = |second| Some(i64::from(self.zone.to_offset(at(second)?).seconds()));
+        // What the clocks show is counted in seconds too, as if it were UTC.
+        let first_match = |shown| {
+            let found = self.cron.first_from(TimeZone::UTC.to_datetime(at(shown)?))?;
+            Some(TimeZone::UTC.to_timestamp(found).ok()?.as_second())
+        };
+        let mut start = from;
+        // Each round searches until the clocks change next.
+        while start - from < LONGEST_GAP_DAYS * 86_400 {
+            let offset = offset_at(start)?;
+            let mut shown = start + offset;
+            if self.cron.is_fixed
+                && let Some(change) = self.zone.preceding(at(start + 1)?).next()
+            {
+                let change = change.timestamp().as_second();
+                let shown_before = change + offset_at(change - 1)?;
+                shown = if change == start { shown_before } else { shown.max(shown_before) };
+            }
+            let time = start.max(first_match(shown)? - offset);
+            match self.zone.following(at(start)?).next().map(|change| change.timestamp().as_second()) {
+                Some(change) if change <= time => start = change,
+                _ => return Some(time),
+            }
+        }
+        None
+    }
+}
+
+/// The zone of this name, else that of the variable TZ, else the system's, else UTC.
+fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
+    const ADVICE: &str = "write a name such as Europe/Berlin, or install tzdata";
+    match (name, env::var_os("TZ").filter(|name| !name.is_empty())) {
+        (Some(name), _) => {
+            TimeZone::get(name).map_err(|_| format!("its time zone {name:?} is unknown; {ADVICE}"))
+        }
+        (None, Some(name)) => {
+            TimeZone::try_system().map_err(|_| format!("the time zone {name:?} in TZ is unknown; {ADVICE}"))
+        }
+        (None, None) => Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
+    }
+}
+
+fn invalid(reason: String) -> InvalidOption {
+    InvalidOption::new("schedule", reason)
+}
+
+fn never() -> InvalidOption {
+    invalid("it never comes: no date has this day of month and month".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The latest time at `now`, and the `count` times after it, in UTC.
+    fn times(text: &str, now: &str, count: usize) -> Vec<String> {
+        let schedule = Schedule::parse(text).unwrap();
+        let now = format!("{now}Z").parse::<Timestamp>().unwrap().as_second().unsigned_abs();
+        let times = std::iter::successors(schedule.latest(Duration::from_secs(now)).ok(), |time| {
+            schedule.after(*time).ok()
+        });
+        let shown =
+            |time: ScheduledTime| Timestamp::from_second(time.time.cast_signed()).unwrap().to_string();
+        times.take(count + 1).map(|time| shown(time).trim_end_matches(":00Z").to_owned()).collect()
+    }
+
+    #[test]
+    fn a_schedule_means_what_it_means_in_a_crontab() {
+        // A Wednesday.
+        let now = "2027-03-10T12:00";
+        for (text, latest, next) in [
+            ("@daily", "2027-03-10T00:00", "2027-03-11T00:00"),
+            ("@WEEKLY", "2027-03-07T00:00", "2027-03-14T00:00"),
+            ("0 12 * * *", "2027-03-10T12:00", "2027-03-11T12:00"),
+            ("\t“00  6 * * 7”\r\n", "2027-03-07T06:00", "2027-03-14T06:00"),
+            ("0 18 * * Sat-sun", "2027-03-07T18:00", "2027-03-13T18:00"),
+            ("0 0 1 JAN,july ?", "2027-01-01T00:00", "2027-07-01T00:00"),
+            ("0 0 31 * *", "2027-01-31T00:00", "2027-03-31T00:00"),
+            ("5-50/20,59 9/2 * * *", "2027-03-10T11:59", "2027-03-10T13:05"),
+            ("0 0 9 * 5", "2027-03-09T00:00", "2027-03-12T00:00"),
+            ("0 0 */2 * 1", "2027-03-01T00:00", "2027-03-15T00:00"),
+            ("0 0 29 2 */7", "2004-02-29T00:00", "2032-02-29T00:00"),
+            ("30 */5 * * * *", "2027-03-10T11:55:30Z", "2027-03-10T12:00:30Z"),
+        ] {
+            assert_eq!(times(&format!("TZ=UTC {text}"), now, 1), [latest, next], "{text}");
+        }
+        assert_eq!(times("CRON_TZ='Asia/Kolkata' @daily", now, 0), ["2027-03-09T18:30"]);
+    }
+
+    #[test]
+    fn a_fixed_time_comes_once_when_the_clocks_change_and_a_star_follows_them() {
+        for (text, now, expected) in [
+            ("30 2 * * *", "2027-03-27T12:00", ["2027-03-27T01:30", "2027-03-28T01:00", "2027-03-29T00:30"]),
+            ("30 2 * * *", "2027-03-28T01:00", ["2027-03-28T01:00", "2027-03-29T00:30", "2027-03-30T00:30"]),
+            (
+                "0,30 2,3 * * *",
+                "2027-03-28T01:10",
+                ["2027-03-28T01:00", "2027-03-28T01:30", "2027-03-29T00:00"],
+            ),
+            ("30 2 * * *", "2027-10-31T01:45", ["2027-10-31T00:30", "2027-11-01T01:30", "2027-11-02T01:30"]),
+            ("0 2,3 * * *", "2027-10-31T01:00", ["2027-10-31T00:00", "2027-10-31T02:00", "2027-11-01T01:00"]),
+            ("@hourly", "2027-10-31T00:00", ["2027-10-31T00:00", "2027-10-31T01:00", "2027-10-31T02:00"]),
+            (
+                "*/60 2 * * *",
+                "2027-03-27T12:00",
+                ["2027-03-27T01:00", "2027-03-29T00:00", "2027-03-30T00:00"],
+            ),
+        ] {
+            assert_eq!(times(&format!("TZ=Europe/Berlin {text}"), now, 2), expected, "{text} at {now}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_field() {
+        for (text, said) in [
+            ("", "it has 0 fields"),
+            ("30 2 * * * root backup", "it has 7 fields"),
+            ("60 2 * * *", "the minute is \"60\", but a value must be from 0 to 59"),
+            ("0 22-2 * * *", "the hour is \"22-2\", but a range"),
+            ("0 0 L * *", "the day of month is"),
+            ("0 0 1 0 *", "the month is"),
+            ("0 0 * * mo", "the day of week is"),
+            ("*/0 * * * * *", "the second is \"*/0\", but a step"),
+            ("1,,2 * * * *", "the minute is"),
+            ("@reboot", "names no times"),
+            ("TZ=Europe/Berln @daily", "time zone \"Europe/Berln\" is unknown"),
+            ("0 0 30 2 *", "never comes"),
+            ("TZ=Europe/Berlin * 2 25-31 3 */7", "never comes"),
+        ] {
+            let error =
+                Schedule::parse(text).and_then(|schedule| schedule.latest(Duration::from_secs(1 << 31)));
+            assert!(error.as_ref().is_err_and(|error| error.to_string().contains(said)), "{text}: {error:?}");
+        }
+    }
+
+    #[test]
+    fn the_hash_is_the_same_in_all_versions_and_for_other_blanks() {
+        let hash = |text| Schedule::parse(text).unwrap().hash;
+        assert_eq!([hash("30 2 * * mon"), hash(" 30\t2 *  * MON")], [0x6861_3fb2; 2]);
+        assert_ne!(hash("30 2 * * mon"), hash("TZ=UTC 30 2 * * mon"));
+    }
+}
