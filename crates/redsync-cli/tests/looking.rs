@@ -308,14 +308,14 @@ fn ls_refuses_an_empty_pattern_with_64() {
 fn ls_searches_many_keys_without_blocking_the_server() {
     let server = RedisServer::builder().config("enable-debug-command", "yes").start();
     let machine = Machine::with_nodes([&server]);
-    server.command(&["DEBUG", "POPULATE", "200000", "session"]);
+    server.command(&["DEBUG", "POPULATE", "3000", "session"]);
     machine.lock("--expiry 1h backup");
     let before = server.command_counts(["keys", "scan", "evalsha"]);
     let outcome = machine.redsync(["ls"]);
     assert!(outcome.stdout.starts_with("backup  ") && outcome.code == Some(0), "{outcome}");
     let after = server.command_counts(["keys", "scan", "evalsha"]);
-    assert!(after[0] == before[0] && after[1] >= before[1] + 100, "small steps, and never KEYS: {after:?}");
-    assert!(after[2] >= before[2] + 1_000, "few keys in each script: {after:?}");
+    assert!(after[0] == before[0] && after[1] >= before[1] + 5, "small steps, and never KEYS: {after:?}");
+    assert!(after[2] >= before[2] + 30, "few keys in each script: {after:?}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
+use crate::support::warnings::warnings_during;
 use crate::support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
 use redsync::node::MemoryNode;
 use redsync::{Guard, Redsync, Wait};
@@ -477,11 +478,7 @@ fn drop_after(runtime: Runtime, server: &RedisServer, meanwhile: impl FnOnce()) 
     let guard: Guard = runtime.block_on(redsync.mutex("orders:42").lock()).unwrap();
     drop(runtime);
     meanwhile();
-    in_time(move || {
-        let warnings = Warnings::default();
-        tracing::subscriber::with_default(warnings.clone(), || drop(guard));
-        warnings.0.load(Ordering::SeqCst)
-    })
+    in_time(move || warnings_during(|| drop(guard)).len())
 }
 
 #[test]
@@ -536,29 +533,6 @@ fn a_redsync_works_in_another_runtime_after_the_first_has_ended() {
 
     let _inside = second.enter();
     wait_until("no key is left", EXPIRY / 2, || keys_on(&servers).is_empty());
-}
-
-/// Counts the library's warnings.
-#[derive(Clone, Default)]
-struct Warnings(Arc<AtomicUsize>);
-
-impl tracing::Subscriber for Warnings {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        metadata.target().starts_with("redsync") && *metadata.level() == tracing::Level::WARN
-    }
-
-    fn event(&self, _: &tracing::Event<'_>) {
-        self.0.fetch_add(1, Ordering::SeqCst);
-    }
-
-    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
-        tracing::span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
-    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
-    fn enter(&self, _: &tracing::span::Id) {}
-    fn exit(&self, _: &tracing::span::Id) {}
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Runtimes that end before their guards, processes that end with guards alive, and guards without async.
 
-use std::fmt;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::timing::{RENEWED, await_later_ends, await_renewals, lost_on_time};
+use crate::support::warnings::warnings_during;
 use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
@@ -87,7 +87,6 @@ fn a_guard_whose_runtime_has_ended_stays_valid_until_its_end() {
 fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
     let server = RedisServer::start();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let warnings = WarningLog::default();
 
     let _guard = runtime.block_on(async {
         let redsync = connect_to(&server).await;
@@ -97,9 +96,9 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
         guard
     });
 
-    tracing::subscriber::with_default(warnings.clone(), || drop(runtime));
+    let warnings = warnings_during(|| drop(runtime));
 
-    assert!(warnings.has("the runtime that renewed guards has ended"), "{warnings:?}");
+    assert!(warnings.concat().contains("the runtime that renewed guards has ended"), "{warnings:?}");
 }
 
 #[test]
@@ -109,11 +108,10 @@ fn a_guard_dropped_after_its_runtime_is_released_or_logged() {
         let guard = orphan(runtime, &server, SECOND);
         // The `Redsync` has now worked in this runtime too.
         another.block_on(async { timeout(SECOND / 10, guard.lost()).await.unwrap_err() });
-        let warnings = WarningLog::default();
 
-        tracing::subscriber::with_default(warnings.clone(), || drop(guard));
+        let warnings = warnings_during(|| drop(guard));
 
-        let has_warning = warnings.has("no runtime is left to release this lock in");
+        let has_warning = warnings.concat().contains("no runtime is left to release this lock in");
         // Less than the rest of the lease, so that an expiry does not count as a release.
         wait_until("the lock is released", SECOND / 3, || has_warning || server.get("name").is_none());
     }
@@ -348,39 +346,4 @@ fn the_loss_of_a_blocking_guard_is_reported_on_time() {
 #[tokio::test(flavor = "current_thread")]
 async fn the_loss_of_a_blocking_guard_is_reported_on_time_inside_a_blocked_runtime() {
     assert_a_blocking_loss_is_on_time();
-}
-
-/// Collects the library's warnings.
-#[derive(Clone, Debug, Default)]
-struct WarningLog(Arc<Mutex<Vec<String>>>);
-
-impl WarningLog {
-    fn has(&self, text: &str) -> bool {
-        self.0.lock().unwrap().iter().any(|reported| reported.contains(text))
-    }
-}
-
-impl tracing::field::Visit for WarningLog {
-    fn record_debug(&mut self, field: &tracing::field::Field, value: &dyn fmt::Debug) {
-        self.0.lock().unwrap().push(format!("{field}: {value:?}"));
-    }
-}
-
-impl tracing::Subscriber for WarningLog {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        metadata.target().starts_with("redsync") && *metadata.level() == tracing::Level::WARN
-    }
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        event.record(&mut self.clone());
-    }
-
-    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
-        tracing::span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
-    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
-    fn enter(&self, _: &tracing::span::Id) {}
-    fn exit(&self, _: &tracing::span::Id) {}
 }

@@ -137,6 +137,18 @@ async fn a_clock_that_is_far_ahead_runs_nothing_and_blocks_no_later_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn at_most_once_waits_for_nodes_whose_clocks_are_a_little_behind() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(3);
+    calendar.at(HOUR - 120.0).await;
+    let job = calendar.ahead_by(120_000).client(&nodes).once_at("job", "TZ=UTC * * * * *").at_most_once();
+
+    assert_eq!(runs(&job).await, Some(1.0));
+
+    assert_eq!(calendar.seconds(), 3_600 - 60, "the nodes accept a run one gap of the schedule early");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_fails_halfway_loses_no_earlier_record_and_is_called_a_record() {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(1);

@@ -127,9 +127,9 @@ pub(crate) async fn an_unfenced_request_gets_no_fence_and_keeps_the_counter(tria
     let mut counter = None;
     loop {
         let (holder, waiter) = (lock.owner("holder"), client.waiter(&lock, "waiter", 10));
-        let lease = holder.is_granted(LONGER).await?;
+        holder.is_granted(LONGER).await?;
         lock.is_counted_to(counter).await?;
-        holder.extends(LONGER, IfFree::Leave).await?;
+        let lease = holder.extends(LONGER, IfFree::Leave).await?;
         lock.is_counted_to(counter).await?;
         waiter.is_queued(LONG, 1, &lease).await?;
         holder.releases().await?;

@@ -11,6 +11,7 @@ pub(crate) mod scripted;
 pub(crate) mod seed;
 pub(crate) mod stores;
 pub(crate) mod timing;
+pub(crate) mod warnings;
 pub(crate) mod workers;
 
 use std::error::Error;
