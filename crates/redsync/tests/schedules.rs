@@ -5,7 +5,7 @@ use std::future::{pending, ready};
 use std::time::Duration;
 
 use redsync::clock::Clock;
-use redsync::node::Uptime;
+use redsync::node::{SqliteNode, Uptime};
 use redsync::{ErrorKind, Guess, Once, Redsync};
 use tokio::time::sleep;
 
@@ -134,6 +134,21 @@ async fn a_clock_that_is_far_ahead_runs_nothing_and_blocks_no_later_time() {
 
     assert_contains(&error.to_string(), &["2027-01-04T01:00:00Z", "2027-01-04T00:54:59Z"]);
     assert_eq!((error.remedy(), runs(&hourly(&calendar, &nodes)).await), (None, Some(0.0)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_from_a_day_when_all_clocks_were_ahead_is_an_error_and_not_a_skip() {
+    let (calendar, directory) = (Calendar::new(), tempfile::tempdir().unwrap());
+    let job = |calendar: Calendar| {
+        let node = SqliteNode::with_clock(directory.path().join("locks"), calendar.clone());
+        let client = Redsync::builder().clock(calendar).nodes([node]).build().unwrap();
+        client.once_at("job", "TZ=UTC @hourly").timeout_factor(0.25)
+    };
+    assert_eq!(runs(&job(calendar.ahead_by(86_400_000))).await, Some(24.0));
+
+    let error = job(calendar).begin().await.unwrap_err();
+
+    assert_contains(&error.to_string(), &["2027-01-05T00:00:00Z", "unlock job:done:at:"]);
 }
 
 #[tokio::test(start_paused = true)]

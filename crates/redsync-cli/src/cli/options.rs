@@ -193,7 +193,7 @@ pub(crate) struct OnceArgs {
     /// of it, if no call was skipped lately. So a daily command runs every day, even after random delays.
     #[arg(long, value_name = "DUR", value_parser = period)]
     pub(crate) every: Option<Duration>,
-    /// Record the run before the command starts, so that it is never repeated
+    /// Record the run before the command starts, so that a failure does not repeat it
     ///
     /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the command runs
     /// again. With this option, a command that fails or crashes does not run again until it is due.

@@ -35,6 +35,10 @@ impl RunRecords {
         while let Some((index, returned)) = answers.next().await {
             let Ok((stored, uptime)) = returned.map_err(|error| errors.push(error)) else { continue };
             let node = self.node_name(index);
+            if let Some(source) = stored.record_of_the_future(time) {
+                errors.push(NodeError::Failed { node, source });
+                continue;
+            }
             let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
                 early.push(time.too_early_by(stored.clock, self.at_most_once));
                 errors.push(NodeError::Failed { node, source: behind(time, stored.clock) });
@@ -107,6 +111,20 @@ impl NodeRecords {
         let holders = [one.holder, other.holder];
         let runs = holders.each_ref().map(|holder| ScheduledTime::in_payload(holder.as_ref()?.payload()?));
         Ok(Self { names, holders, runs, clock })
+    }
+
+    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was written under a
+    /// wrong clock, and would make all calls until its time skip the job in silence.
+    fn record_of_the_future(&self, call: ScheduledTime) -> Option<NodeFault> {
+        let (index, last) = ScheduledTime::latest(self.runs)?;
+        let limit = self.clock.max(Duration::from_secs(call.time)) + ScheduledTime::TOLERANCE;
+        (Duration::from_secs(last.time) > limit).then(|| {
+            let (time, name) = (utc(last.time), &self.names[index]);
+            let message = format!(
+                "it has a run on record for {time}, so a clock is or was wrong; if it was, unlock {name} by force"
+            );
+            NodeFault::refused("CLOCK", message)
+        })
     }
 }
 
