@@ -147,18 +147,18 @@ async fn simulate(
             }
             continue;
         }
-        for index in 0..TIMES {
+        for (index, &time) in plan.iter().enumerate().take(TIMES) {
             let delay = match story {
                 Story::Delays if rng.random_bool(0.3) => -rng.random_range(0.0..5.0),
-                Story::Delays => after(index, rng.random_range(0.0..0.8)) - plan[index] as f64,
+                Story::Delays => after(index, rng.random_range(0.0..0.8)) - time as f64,
                 _ => rng.random_range(0.0..1.0),
             };
             // One machine succeeds.
             let fails = story == Story::Failures && machine != index % 3 && rng.random_bool(0.5);
-            at(plan[index] as f64 + delay, call(&job, plan[index], fails));
+            at(time as f64 + delay, call(&job, time, fails));
             if story == Story::StartsByHand && rng.random_bool(0.3) || story == Story::LostData && index == 4
             {
-                at(after(index, rng.random_range(0.5..0.7)), call(&job, plan[index], false));
+                at(after(index, rng.random_range(0.5..0.7)), call(&job, time, false));
             }
         }
     }

@@ -245,7 +245,7 @@ impl<F> Guard<F> {
     /// # Cancel safety
     ///
     /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock ends as after
-    /// [work that was cut off](crate::Mutex::run#cancel-safety).
+    /// [work that was cut off](crate::Mutex::run).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignal::check, work));

@@ -111,7 +111,7 @@ impl Election {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run#cancel-safety) does.
+    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run) does.
     pub async fn lead<W: Future>(
         &self,
         mut work: impl FnMut(Arc<Leadership>) -> W,
