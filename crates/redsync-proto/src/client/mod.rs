@@ -1,6 +1,7 @@
 //! The client's side of the protocol: what it concludes from the replies of nodes, and which request it sends next.
 
 pub mod course;
+pub mod failover;
 pub mod leases;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;

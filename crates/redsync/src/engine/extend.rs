@@ -13,6 +13,7 @@ use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Claim, Extended, IfFree};
+use crate::protocol::failover;
 use crate::protocol::leases::{RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld};
 use crate::settings::AttemptConfig;
@@ -241,17 +242,17 @@ impl TokenState {
     }
 
     /// True if node `index` counts as extended although it returned `error` because it is failing over.
-    ///
-    /// SAFETY RULE (protocol §10): no server grants the lock to another client while the current lease on
-    /// this node lasts. If the lease outlasts all rivals (former primaries whose grants may still count),
-    /// only the new primary is left. An adopted lease has no end yet, so it never counts.
+    /// An adopted lease has no end yet, so it never counts.
     fn outlasts_rivals(&self, index: usize, error: &NodeError) -> bool {
         let NodeError::Failed { source, .. } = error else { return false };
         let Some(rivals) = source.rivals_for().filter(|_| self.config.claim.trusts_pause) else {
             return false;
         };
         let now = self.engine.clock.now();
-        self.lock().leases.end_on(index).is_some_and(|end| end > now + rivals)
+        self.lock()
+            .leases
+            .end_on(index)
+            .is_some_and(|end| failover::outlasts_rivals(end.saturating_since(now), rivals))
     }
 
     pub(super) fn vote_of(&self, index: usize, extended: Extended) -> Result<(), NodeError> {

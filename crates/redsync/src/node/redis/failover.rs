@@ -9,6 +9,8 @@
 //! not count, begins only then, so the pause protects the holder as an extension would. The lease may expire on the
 //! server meanwhile. The node *carries* such a lease: it remembers the lease, and restores it as soon as it can. See
 //! protocol §10.
+//!
+//! This file sends the requests. The protocol's module `failover` decides what their replies mean.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +27,11 @@ use super::servers::epoch::PrimaryEpoch;
 use super::servers::info::field;
 use super::servers::predecessor::{Predecessor, Predecessors};
 use super::servers::sentinel::LEFT_WITHIN;
-use super::takeovers::Progress;
 use super::wire::Value;
 use super::{RedisNode, Server, acquire, scripts};
 use crate::clock::{Clock, SystemClock};
 use crate::node::{Claim, Extended, Holder, IfFree, NodeFault, Released, Succession};
+use crate::protocol::failover::{Epoch, FormerPrimary, ProbedLease, Progress};
 use crate::protocol::words::in_words;
 use crate::protocol::{Instant, LockName, Token};
 
@@ -40,8 +42,7 @@ impl RedisNode {
     /// client. So the extension fails while there may be a rival, although the server has applied it.
     pub(super) async fn extend_guarded(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
         let sent = SystemClock.now();
-        let mut is_carried =
-            self.takeovers.lock().progress(&claim.name, &claim.token) == Some(Progress::Carried);
+        let mut is_carried = self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
         let mut extended = self.extend_lease(claim, if is_carried { IfFree::Retake } else { if_free }).await;
         let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
         if is_denied && claim.trusts_pause && Box::pin(self.was_left_behind(claim, sent)).await {
@@ -59,9 +60,9 @@ impl RedisNode {
                 self.takeovers.lock().record_arrival(claim);
                 let live = self.connection_for(&claim.name).await.map_err(NodeFault::perhaps_applied)?;
                 self.confirm_replicas(&claim.name).await?;
-                match live.epoch.as_ref().and_then(PrimaryEpoch::contested) {
+                match live.epoch.as_ref().map(PrimaryEpoch::present).filter(|it| it.contested().is_some()) {
                     None => Ok(extended),
-                    Some(left) => Err(Box::pin(self.contested(&live, claim, sent, left)).await),
+                    Some(epoch) => Err(Box::pin(self.contested(&live, claim, sent, epoch)).await),
                 }
             }
             // Other libraries ignore the pause, so their client holds the lock.
@@ -86,7 +87,7 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        let is_carried = self.takeovers.lock().record_end(name, token) == Some(Progress::Carried);
+        let is_carried = self.takeovers.lock().record_end(name, token) == Progress::Carried;
         match self.release_lease(name, token, succession).await {
             Ok(Released::NotHeld) if is_carried => Ok(Released::Released),
             // What is left of the lease expires before the pause ends.
@@ -95,32 +96,35 @@ impl RedisNode {
         }
     }
 
-    /// Returns the fault of an extension on a primary that may have rivals for another `left`.
-    async fn contested(&self, live: &Connection, claim: &Claim, sent: Instant, left: Duration) -> NodeFault {
+    /// Returns the fault of an extension on a primary whose `epoch` is contested.
+    async fn contested(&self, live: &Connection, claim: &Claim, sent: Instant, epoch: Epoch) -> NodeFault {
         let predecessor = live.epoch.as_ref().and_then(PrimaryEpoch::predecessor);
-        let mut rivals = left;
-        if let Some(status) = self.check_predecessor(live, claim).await {
+        let status = self.check_predecessor(live, claim).await;
+        if let Some(status) = &status {
             self.takeovers.lock().record(&status.predecessor, claim, sent, Progress::Arrived);
-            rivals = status.rivals.map_or(left, |rivals| rivals.min(left));
         }
+        let rivals = epoch.rivals_for(status.and_then(|status| status.rivals));
         let message = format!(
             "it took over from another server, which may still grant this lock for {}",
             in_words(rivals)
         );
         let fault = NodeFault::refused(FAILOVER, message).perhaps_applied().with_rivals_for(rivals);
         // Half of the expiry is available; see `doctor::failover_time`.
-        with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.unseen() + rivals)))
+        with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.observed().unseen + rivals)))
     }
 
     /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it from now on.
     async fn was_left_behind(&self, claim: &Claim, sent: Instant) -> bool {
-        // If the new primary once had the lease and lacks it now, it was deleted on purpose.
-        if self.takeovers.lock().progress(&claim.name, &claim.token).is_some() {
+        let progress = self.takeovers.lock().progress(&claim.name, &claim.token);
+        // The query would extend the lease on the predecessor, so it is sent only if its reply can matter.
+        if !progress.was_left_behind(ProbedLease::Extended) {
             return false;
         }
         let Ok(live) = self.connection_for(&claim.name).await else { return false };
         let status = self.check_predecessor(&live, claim).await;
-        let Some(status) = status.filter(|status| status.had_lease) else { return false };
+        let Some(status) = status.filter(|status| progress.was_left_behind(status.lease)) else {
+            return false;
+        };
         self.takeovers.lock().record(&status.predecessor, claim, sent, Progress::Carried);
         true
     }
@@ -133,7 +137,7 @@ impl RedisNode {
         let Some(live) = self.sentinel_link().and_then(Link::live) else { return false };
         let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else { return false };
         let script = scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [epoch.key(), "", ""]]);
-        let pause = u64::try_from(epoch.cut_off().as_micros()).unwrap_or_default();
+        let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
         matches!(live.wire.send(&script.arg(other.token()).number(pause)).await, Ok(Value::Int(1)))
     }
 
@@ -164,23 +168,20 @@ impl RedisNode {
             tokio::join!(LeaseProbe::send(&live, claim), live.wire.send(&epoch.read_command()));
         let probe = probe.filter(|probe| probe.succeeds(&predecessor))?;
         let is_inherited = matches!(text, Ok(Value::Text(text)) if text == predecessor.marker);
-        if probe.lease == Lease::Another {
+        if probe.lease == ProbedLease::Another {
             self.takeovers.lock().record_end(&claim.name, &claim.token);
         }
-        if !is_inherited || probe.lease == Lease::Another {
+        if !is_inherited || probe.lease == ProbedLease::Another {
             return None;
         }
         sentinels.confirm().await.ok()?;
-        predecessor.record_pause(sentinels.recent_sight()?);
-        if predecessor.longest_gap(Duration::ZERO) >= claim.expiry.as_duration() {
+        predecessor.observe_at(sentinels.recent_sight()?, FormerPrimary::record_pause);
+        if !predecessor.observed().is_only_rival(Duration::ZERO, claim.expiry.as_duration()) {
             return None;
         }
         let status = self.query_predecessor(predecessor, claim).await;
         let mut takeovers = self.takeovers.lock();
-        // The token must have had the lease, or a guard would outlive a forced release.
-        let progress = takeovers.progress(&claim.name, &claim.token);
-        let had_lease = probe.lease != Lease::Free || progress == Some(Progress::Carried) || status.had_lease;
-        if !had_lease || progress == Some(Progress::Ended) {
+        if !takeovers.progress(&claim.name, &claim.token).may_carry(probe.lease, status.lease) {
             return None;
         }
         takeovers.record(&status.predecessor, claim, sent, Progress::Carried);
@@ -189,17 +190,15 @@ impl RedisNode {
 
     /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or if it cannot be the
     /// only rival.
-    ///
-    /// SAFETY RULE (protocol §10): any primary between the two began after the last sight of the predecessor, and ended
-    /// before the present epoch began. If that gap is shorter than an expiry, none of its grants ever counts.
     async fn check_predecessor(&self, live: &Connection, claim: &Claim) -> Option<PredecessorStatus> {
-        let epoch = live.epoch.as_ref().filter(|epoch| epoch.contested().is_some())?;
-        let predecessor = epoch.predecessor()?;
-        if predecessor.longest_gap(epoch.age()?) >= claim.expiry.as_duration() {
+        let (epoch, predecessor) =
+            live.epoch.as_ref().and_then(|it| it.known_epoch().zip(it.predecessor()))?;
+        epoch.contested()?;
+        if !predecessor.observed().is_only_rival(epoch.age, claim.expiry.as_duration()) {
             return None;
         }
         let info = text_of(live.wire.send(&Command::new("INFO")).await.ok()?)?;
-        if !(LeaseProbe { info, lease: Lease::Free }).succeeds(&predecessor) {
+        if !(LeaseProbe { info, lease: ProbedLease::Unknown }).succeeds(&predecessor) {
             return None;
         }
         Some(self.query_predecessor(predecessor, claim).await)
@@ -207,12 +206,12 @@ impl RedisNode {
 
     /// Extends the lease on a former primary, and finds out whether that server still grants leases.
     async fn query_predecessor(&self, predecessor: Arc<Predecessor>, claim: &Claim) -> PredecessorStatus {
-        predecessor.record_successor();
-        let address = self.address_of(&predecessor);
-        let left_within = self.sentinel_address().map(|_| LEFT_WITHIN);
-        let mut lease = Lease::Free;
+        predecessor.observe(FormerPrimary::record_successor);
+        let mut lease = ProbedLease::Unknown;
         // If it is known to be a replica, it grants nothing, and need not be queried.
-        if let Some(address) = address.filter(|_| predecessor.grants_for(None).is_none()) {
+        if let Some(address) =
+            self.address_of(&predecessor).filter(|_| predecessor.observed().demoted.is_none())
+        {
             let link = self.takeovers.lock().link(&predecessor, address);
             let probing = async { LeaseProbe::send(&*link.connection().await.ok()?, claim).await };
             // The predecessor may hang, and the extension may count without it. So it gets only half of the default
@@ -220,29 +219,23 @@ impl RedisNode {
             let limit =
                 (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1));
             let probe = timeout(limit, probing).await.ok().flatten();
-            match probe.filter(|probe| probe.field("run_id") == Some(predecessor.run_id())) {
-                Some(probe) if probe.field("role") == Some("slave") => predecessor.record_demotion(),
+            match probe.filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run)) {
+                Some(probe) if probe.field("role") == Some("slave") => {
+                    predecessor.observe(FormerPrimary::record_demotion);
+                }
                 Some(probe) => {
                     if ["connected_slaves", "min_slaves_good_slaves"].map(|name| probe.field(name))
                         == [Some("0"); 2]
                     {
-                        predecessor.record_desertion();
+                        predecessor.observe(FormerPrimary::record_desertion);
                     }
                     lease = probe.lease;
                 }
                 None => link.disconnect(),
             }
         }
-        let rivals = match lease {
-            Lease::Extended => Some(Duration::ZERO),
-            Lease::Another => None,
-            Lease::Unchanged | Lease::Free => predecessor.grants_for(left_within),
-        };
-        PredecessorStatus {
-            predecessor,
-            rivals,
-            had_lease: matches!(lease, Lease::Extended | Lease::Unchanged),
-        }
+        let rivals = predecessor.observed().rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
+        PredecessorStatus { predecessor, rivals, lease }
     }
 
     /// Returns how to reach a former primary. `None` if its address has moved to its successor.
@@ -300,7 +293,7 @@ impl RedisNode {
                     return None;
                 }
             },
-            _ => (Detector::Provider, primary.unseen()),
+            _ => (Detector::Provider, primary.observed().unseen),
         };
         Some(detector.least_expiry(silence, primary.cut_off))
     }
@@ -322,24 +315,13 @@ struct PredecessorStatus {
     predecessor: Arc<Predecessor>,
     /// For how much longer it may grant the lock. `None` if that is unknown.
     rivals: Option<Duration>,
-    /// True if it has shown that the token has the lease.
-    had_lease: bool,
+    lease: ProbedLease,
 }
 
 /// A server's INFO, and the result of extending one lease on it.
 struct LeaseProbe {
     info: String,
-    lease: Lease,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Lease {
-    Extended,
-    /// The token has it, but the server refuses writes.
-    Unchanged,
-    /// The name is free, or the server does not say.
-    Free,
-    Another,
+    lease: ProbedLease,
 }
 
 impl LeaseProbe {
@@ -349,22 +331,22 @@ impl LeaseProbe {
         let [info, reply] = live.wire.send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
         let info = text_of(info.await.ok()?)?;
         let lease = match reply.await.ok()? {
-            Value::Int(1) => Lease::Extended,
-            Value::Array(_) => Lease::Another,
+            Value::Int(1) => ProbedLease::Extended,
+            Value::Array(_) => ProbedLease::Another,
             // Before Redis 7.0, the error of a command in a script is a part of the script's error.
             Value::Error(error) if error.code() == NO_REPLICAS || error.details().contains(NO_REPLICAS) => {
-                Lease::Unchanged
+                ProbedLease::Unchanged
             }
-            _ => Lease::Free,
+            _ => ProbedLease::Unknown,
         };
         Some(Self { info, lease })
     }
 
     /// True if the server is another primary, and followed `predecessor` until it was promoted.
     fn succeeds(&self, predecessor: &Predecessor) -> bool {
+        let ids = self.field("run_id").zip(self.field("master_replid2"));
         self.field("role") == Some("master")
-            && self.field("run_id").is_some_and(|id| id != predecessor.run_id())
-            && self.field("master_replid2") == Some(predecessor.replication_id())
+            && ids.is_some_and(|(run, history)| predecessor.incarnation().is_succeeded_by(&run, &history))
     }
 
     fn field(&self, name: &str) -> Option<&str> {

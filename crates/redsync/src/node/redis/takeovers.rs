@@ -10,6 +10,7 @@ use super::connect::link::Link;
 use super::servers::predecessor::Predecessor;
 use crate::clock::{Clock, SystemClock};
 use crate::node::Claim;
+use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};
 
 /// The takeovers during which a node has extended leases. Empty at all other times.
@@ -29,26 +30,16 @@ struct Takeover {
     end: Instant,
 }
 
-/// How far a lease has come on its way to the new primary.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Progress {
-    /// The token had the lease, but the new primary has not extended it yet. The node may put it back.
-    Carried,
-    Arrived,
-    /// It was released, or another client has had the lock. The node never puts it back.
-    Ended,
-}
-
 impl Takeovers {
     /// Returns how far this token's lease has come. Drops the takeovers that are over.
-    pub(crate) fn progress(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
+    pub(crate) fn progress(&mut self, name: &LockName, token: &Token) -> Progress {
         if self.all.is_empty() {
-            return None;
+            return Progress::Unknown;
         }
         let (now, key) = (SystemClock.now(), (name.clone(), token.clone()));
         self.all.retain(|takeover| now < takeover.end);
         let latest = self.all.iter().rev().find_map(|takeover| takeover.leases.get(&key));
-        latest.filter(|(_, end)| now < *end).map(|(progress, _)| *progress)
+        latest.filter(|(_, end)| now < *end).map_or(Progress::Unknown, |(progress, _)| *progress)
     }
 
     /// Records the progress of a lease by a request that was sent at `sent`.
@@ -62,23 +53,21 @@ impl Takeovers {
         let (takeover, end) = (self.after(predecessor), sent + claim.expiry.as_duration());
         let noted =
             takeover.leases.entry((claim.name.clone(), claim.token.clone())).or_insert((progress, end));
-        *noted = (if noted.0 == Progress::Ended { Progress::Ended } else { progress }, end);
+        *noted = (noted.0.then(progress), end);
         takeover.end = takeover.end.max(end);
     }
 
     /// Records that the present primary has extended the lease.
     pub(crate) fn record_arrival(&mut self, claim: &Claim) {
         for takeover in &mut self.all {
-            if let Some((progress @ Progress::Carried, _)) =
-                takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone()))
-            {
-                *progress = Progress::Arrived;
+            if let Some((progress, _)) = takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone())) {
+                *progress = progress.then(Progress::Arrived);
             }
         }
     }
 
     /// Records that a lease has ended, and returns how far it had come.
-    pub(crate) fn record_end(&mut self, name: &LockName, token: &Token) -> Option<Progress> {
+    pub(crate) fn record_end(&mut self, name: &LockName, token: &Token) -> Progress {
         let progress = self.progress(name, token);
         for takeover in &mut self.all {
             if let Some((progress, _)) = takeover.leases.get_mut(&(name.clone(), token.clone())) {

@@ -12,7 +12,6 @@ use crate::node::redis::connect::address::Target;
 use crate::node::redis::doctor::examine::text;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::servers::discovery::query_all;
-use crate::node::redis::servers::epoch::PrimaryEpoch;
 use crate::node::redis::servers::sentinel::SentinelPrimary;
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
@@ -38,7 +37,7 @@ impl RedisNode {
             }
             Server::Client { .. } => return None,
         };
-        let cut_off = live.epoch.as_ref().map(PrimaryEpoch::cut_off)?;
+        let cut_off = live.epoch.as_ref()?.present().cut_off;
         detector.too_slow(silence, cut_off, expiry.as_duration(), max_expiry.as_duration())
     }
 }

@@ -23,6 +23,7 @@ use crate::node::redis::servers::slots::{SlotMap, has_moved};
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
+use crate::protocol::failover::Epoch;
 use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
@@ -51,6 +52,10 @@ struct EpochStart {
 }
 
 impl EpochStart {
+    fn epoch(&self, cut_off: Duration) -> Epoch {
+        Epoch { age: self.at.elapsed(), cut_off }
+    }
+
     /// The epoch's start as the marker has it. The marker's other fields change if the server's counters are reset.
     fn time(&self) -> Option<&[u8]> {
         self.text.rsplit(|byte| *byte == b' ').next()
@@ -257,30 +262,18 @@ impl PrimaryEpoch {
     }
 
     /// Returns how long the server has certainly remembered every lease.
-    ///
-    /// SAFETY RULE (protocol §10): a former primary that is cut off may grant for a while. That time does not count.
     pub(crate) fn uptime(&self) -> Uptime {
-        match self.age() {
-            None => Uptime::Unknown,
-            Some(age) if age < self.cut_off => Uptime::Contested(self.cut_off.saturating_sub(age)),
-            Some(age) => Uptime::AtLeast(age.saturating_sub(self.cut_off)),
-        }
+        self.known_epoch().map_or(Uptime::Unknown, Epoch::uptime)
     }
 
-    /// Returns for how long a former primary may go on granting leases.
-    pub(crate) const fn cut_off(&self) -> Duration {
-        self.cut_off
+    /// Returns the epoch with its present age. One whose age is unknown counts as new.
+    pub(crate) fn present(&self) -> Epoch {
+        self.known_epoch().unwrap_or(Epoch { age: Duration::ZERO, cut_off: self.cut_off })
     }
 
-    /// Returns for how much longer a former primary may grant leases. `None` if it cannot.
-    pub(crate) fn contested(&self) -> Option<Duration> {
-        let left = self.cut_off.saturating_sub(self.age().unwrap_or_default());
-        (!left.is_zero()).then_some(left)
-    }
-
-    /// Returns a lower bound of the epoch's age, if it is known.
-    pub(crate) fn age(&self) -> Option<Duration> {
-        self.known.lock().as_ref().map(|epoch_start| epoch_start.at.elapsed())
+    /// As [`present`](Self::present). `None` if the server has not shown the age.
+    pub(crate) fn known_epoch(&self) -> Option<Epoch> {
+        self.known.lock().as_ref().map(|start| start.epoch(self.cut_off))
     }
 
     /// Records a sight of this primary: it has replied to a request that was sent at `sent`.
@@ -290,9 +283,7 @@ impl PrimaryEpoch {
     pub(crate) fn record_sight(&self, sent: protocol::Instant) {
         let seen = self.sentinels.as_ref().map_or(sent, |sentinels| sentinels.last_sight());
         let known = self.known.lock();
-        if let Some(epoch_start) =
-            known.as_ref().filter(|epoch_start| epoch_start.at.elapsed() >= self.cut_off)
-        {
+        if let Some(epoch_start) = known.as_ref().filter(|it| it.epoch(self.cut_off).contested().is_none()) {
             self.predecessors.record_sight(&self.key, &epoch_start.text, &self.endpoint, self.cut_off, seen);
         }
     }
@@ -388,24 +379,11 @@ mod tests {
         epoch.record_sight(SystemClock.now());
         let is_demoted_after = |refusal: &str| {
             epoch.record_replica(&ErrorReply::new(refusal));
-            epoch.predecessor().unwrap().grants_for(None).is_some()
+            epoch.predecessor().unwrap().observed().demoted.is_some()
         };
         assert!(!is_demoted_after("READONLY You can't write against a read only replica."));
         assert!(!is_demoted_after("READONLY this server is a replica, with the run id cc"));
         assert!(is_demoted_after("READONLY this server is a replica, with the run id aa"));
-    }
-
-    #[test]
-    fn a_later_sight_of_a_primary_undoes_its_replacement() {
-        let (predecessors, endpoint) = (Predecessors::default(), Endpoint::Unix("/nowhere".into()));
-        let sight = |seen| predecessors.record_sight(MARKER, b"aa:bb:0 1", &endpoint, SECOND, seen);
-        sight(SystemClock.now());
-        let primary = predecessors.of(MARKER).unwrap();
-        primary.record_successor();
-        primary.record_desertion();
-        assert!(primary.grants_for(Some(SECOND)).is_some());
-        sight(SystemClock.now() + SECOND);
-        assert_eq!(primary.grants_for(Some(SECOND)), None);
     }
 
     fn epoch(cut_off: Duration) -> PrimaryEpoch {
@@ -430,7 +408,7 @@ mod tests {
     fn only_the_known_marker_counts_and_a_former_primary_s_time_does_not() {
         let epoch = epoch(Duration::from_secs(5));
         assert_eq!((epoch.uptime(), epoch.is_confirmed_by(&get("a 1"))), (Uptime::Unknown, false));
-        assert!(epoch.contested().is_some());
+        assert!(epoch.present().contested().is_some());
 
         epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
         assert!(
@@ -438,11 +416,11 @@ mod tests {
         );
         assert!(!epoch.is_confirmed_by(&Ok::<_, NodeFault>(Value::Nil)), "the server has lost it");
         assert!(matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime >= Duration::from_secs(55)));
-        assert_eq!(epoch.contested(), None);
+        assert_eq!(epoch.present().contested(), None);
 
         epoch.record_refresh(&reply("b 2", Duration::from_secs(1)), SystemClock.now());
         assert!(matches!(epoch.uptime(), Uptime::Contested(left) if left <= Duration::from_secs(4)));
-        assert!(epoch.contested().unwrap() <= Duration::from_secs(4));
+        assert!(epoch.present().contested().unwrap() <= Duration::from_secs(4));
     }
 
     #[tokio::test]
@@ -459,7 +437,7 @@ mod tests {
         // This reply was faster, so the marker seems to be older.
         epoch.record_refresh(&reply("a:0 7", Duration::from_secs(61)), SystemClock.now());
         assert!(epoch.is_confirmed_by(&get("a:0 7")) && !epoch.is_stale());
-        assert!(epoch.age().unwrap() < Duration::from_secs(61));
+        assert!(epoch.present().age < Duration::from_secs(61));
     }
 
     #[test]

@@ -1,8 +1,5 @@
-//! What a client remembers of a primary, in case another server takes over.
-//!
-//! A primary is *uncontested* once no former primary can still grant leases. Each reply of such a primary is a *sight*
-//! of it (protocol §10). After a takeover, the last sight bounds how long any primary in between can have lasted.
-//! `failover` uses that bound to decide whether an extension counts.
+//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case another server takes
+//! over. The protocol's [`FormerPrimary`] has the rules. This file keeps its ages in step with the system's clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -11,9 +8,10 @@ use std::time::Duration;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::protocol::Instant;
+use crate::protocol::failover::{FormerPrimary, Incarnation};
 use crate::sync::Mutex;
 
-/// The last uncontested primary of a node, or of each shard of a cluster, by the key of its marker.
+/// The predecessor of a node, or of each shard of a cluster, by the key of its marker.
 #[derive(Default)]
 pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
 
@@ -29,26 +27,11 @@ impl Predecessors {
     ) {
         let mut known = self.0.lock();
         match known.get(key) {
-            Some(same) if same.marker == text => {
-                let mut status = same.status.lock();
-                status.seen = status.seen.max(seen);
-                // An address may lead to a replica for a moment, and then to this primary again.
-                status.demoted = status.demoted.filter(|demoted| *demoted > seen);
-                if status.replaced.is_some_and(|replaced| replaced < seen) {
-                    // The failover was undone.
-                    (status.replaced, status.is_deserted, status.longest_gap) = (None, false, Duration::ZERO);
-                }
-            }
+            Some(same) if same.marker == text => same.observe_at(seen, FormerPrimary::record_sight),
             _ => {
-                let status = Mutex::new(Status {
-                    seen,
-                    longest_gap: Duration::ZERO,
-                    demoted: None,
-                    replaced: None,
-                    is_deserted: false,
-                });
+                let observed = Mutex::new((FormerPrimary::seen(Duration::ZERO), seen));
                 let (marker, endpoint) = (text.to_vec(), endpoint.clone());
-                let primary = Predecessor { marker, endpoint, cut_off, silence: OnceLock::new(), status };
+                let primary = Predecessor { marker, endpoint, cut_off, silence: OnceLock::new(), observed };
                 known.insert(key.to_owned(), Arc::new(primary));
             }
         }
@@ -57,7 +40,8 @@ impl Predecessors {
     /// Records that the server with this run id is a replica now.
     pub(crate) fn record_replica(&self, run_id: &str) {
         let known = self.0.lock();
-        known.values().filter(|it| it.run_id() == run_id).for_each(|it| it.record_demotion());
+        let same = known.values().filter(|it| it.incarnation().run == run_id);
+        same.for_each(|it| it.observe(FormerPrimary::record_demotion));
     }
 
     pub(crate) fn of(&self, key: &str) -> Option<Arc<Predecessor>> {
@@ -79,83 +63,37 @@ pub(crate) struct Predecessor {
     pub(crate) cut_off: Duration,
     /// How long it may be silent before the sentinels replace it, once they have said so.
     pub(crate) silence: OnceLock<Duration>,
-    status: Mutex<Status>,
-}
-
-#[derive(Clone, Copy)]
-struct Status {
-    seen: Instant,
-    /// The longest time that preceded a sight of a successor.
-    longest_gap: Duration,
-    /// When the client learnt that it is a replica.
-    demoted: Option<Instant>,
-    /// When the client first saw a successor.
-    replaced: Option<Instant>,
-    /// True if it refused writes after that, because all its replicas had left it.
-    is_deserted: bool,
+    /// The observations, and the instant at which they had these ages.
+    observed: Mutex<(FormerPrimary, Instant)>,
 }
 
 impl Predecessor {
-    pub(crate) fn run_id(&self) -> &str {
-        field_of(&self.marker, 0)
+    /// Reads the marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
+    pub(crate) fn incarnation(&self) -> Incarnation<&str> {
+        let mut fields = std::str::from_utf8(&self.marker).unwrap_or_default().split([':', ' ']);
+        let mut next = || fields.next().unwrap_or_default();
+        Incarnation { run: next(), history: next(), elections: next(), resets: "" }
     }
 
-    pub(crate) fn replication_id(&self) -> &str {
-        field_of(&self.marker, 1)
+    /// Returns the observations, with their present ages.
+    pub(crate) fn observed(&self) -> FormerPrimary {
+        self.update(|observed, _| *observed)
     }
 
-    /// Returns the time since the last sight.
-    pub(crate) fn unseen(&self) -> Duration {
-        SystemClock.now().saturating_since(self.status.lock().seen)
+    /// Records what the client observes now.
+    pub(crate) fn observe(&self, record: impl FnOnce(&mut FormerPrimary)) {
+        self.update(|observed, _| record(observed));
     }
 
-    /// Returns how long a primary can have lasted between this one and a successor whose epoch has this `age`.
-    pub(crate) fn longest_gap(&self, age: Duration) -> Duration {
-        self.unseen().saturating_sub(age).max(self.status.lock().longest_gap)
+    /// Records what the client observed `at` an earlier instant. `record` gets the time since then.
+    pub(crate) fn observe_at(&self, at: Instant, record: impl FnOnce(&mut FormerPrimary, Duration)) {
+        self.update(|observed, now| record(observed, now.saturating_since(at)));
     }
 
-    /// Records that a successor whose epoch has not begun was the primary at `seen`. That counts as a sight, because
-    /// its pause has not begun.
-    pub(crate) fn record_pause(&self, seen: Instant) {
-        let longest_gap = self.longest_gap(Duration::ZERO);
-        let mut status = self.status.lock();
-        (status.seen, status.longest_gap) = (status.seen.max(seen), longest_gap);
+    fn update<T>(&self, action: impl FnOnce(&mut FormerPrimary, Instant) -> T) -> T {
+        let (observed, updated) = &mut *self.observed.lock();
+        let now = SystemClock.now();
+        observed.grow_older(now.saturating_since(std::mem::replace(updated, now)));
+        action(observed, now)
     }
-
-    /// Records that another server has taken over.
-    pub(crate) fn record_successor(&self) {
-        self.status.lock().replaced.get_or_insert_with(|| SystemClock.now());
-    }
-
-    pub(crate) fn record_demotion(&self) {
-        self.status.lock().demoted = Some(SystemClock.now());
-    }
-
-    /// Records that it refuses writes and has no replica.
-    ///
-    /// SAFETY RULE (protocol §10): query the server for this only after the client has seen its successor. Before that,
-    /// its replicas may come back for good.
-    pub(crate) fn record_desertion(&self) {
-        self.status.lock().is_deserted = true;
-    }
-
-    /// Returns for how much longer it may grant leases that count. `None` if it is not known to have stopped.
-    /// `left_within` is how soon its clients learn of the new primary from the sentinels, if there are sentinels.
-    ///
-    /// SAFETY RULE (protocol §10): a replica grants again only after a promotion, in a new epoch. A primary without
-    /// replicas may get one back, so it is harmless only once the sentinels have redirected its clients.
-    pub(crate) fn grants_for(&self, left_within: Option<Duration>) -> Option<Duration> {
-        let status = *self.status.lock();
-        if status.demoted.is_some() {
-            return Some(Duration::ZERO);
-        }
-        let end = status.replaced.filter(|_| status.is_deserted)? + left_within?;
-        Some(end.saturating_since(SystemClock.now()))
-    }
-}
-
-/// Reads a marker's text, `RUN_ID:REPLICATION_ID:PROMOTIONS STAMP`.
-fn field_of(marker: &[u8], index: usize) -> &str {
-    let field = marker.split(|byte| *byte == b':').nth(index).unwrap_or_default();
-    std::str::from_utf8(field).unwrap_or_default()
 }
