@@ -22,7 +22,7 @@ enum Story {
     WrongClocks,
     /// A third of the attempts fail.
     Failures,
-    /// All nodes restart without their data, and somebody starts the job by hand afterwards.
+    /// All nodes restart without their data, and an operator starts the job by hand afterwards.
     LostData,
     /// The machines run the loop, and all are often down at a scheduled time.
     Deployments,

@@ -84,7 +84,7 @@ pub(crate) fn failure_of<T>(run: Result<Result<T, impl Display>, impl Display>) 
 }
 
 impl Turn {
-    /// Ends a turn of the loop, which has nobody to return a `failure` to.
+    /// Ends a turn of the loop. A `failure` is logged, because the loop goes on.
     pub(crate) async fn end_repeated(self, failure: Option<String>) {
         let Some(failure) = failure else { return self.end(true).await };
         events::scheduled_run_failed(self.guard.name(), self.scheduled(), &failure);
