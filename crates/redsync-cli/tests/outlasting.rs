@@ -4,6 +4,7 @@ mod left_over;
 
 use std::fs;
 use std::os::unix::process::CommandExt;
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -84,6 +85,10 @@ fn no_work_is_left_after_a_loss() {
 }
 
 fn check_all(way: Way) {
+    // Each call runs 16 commands. All calls at once starve the watchdogs of a small machine for longer than a
+    // lock lasts, and the manual names that as a limit.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let server = &RedisServer::start();
     thread::scope(|scope| {
         for (number, shape) in SHAPES.into_iter().enumerate() {

@@ -110,7 +110,7 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
     let mut loops = vec![
         ("job -c 'echo runs; exec sleep 60'", "runs"),
         (
-            "job -c 'trap \"trap \\\"\\\" INT; sleep 0.3; trap - INT; kill -INT $$\" INT; echo runs; sleep 60'",
+            "job -c 'trap \"trap \\\"\\\" INT; sleep 0.3; trap - INT; kill -INT $$\" INT; echo runs; while :; do sleep 0.05; done'",
             "runs",
         ),
     ];

@@ -123,7 +123,7 @@ fn a_worker_under_nohup_keeps_the_lock_after_a_hang_up() {
 #[test]
 fn further_interrupt_keys_send_the_rest_sigterm_and_then_sigkill() {
     let machine = Machine::new();
-    let script = "sh -c 'trap \"echo > term\" TERM; echo $$ > worker; while [ -e worker ]; do sleep 0.05; done' & sleep 60";
+    let script = "sh -c 'trap \"echo > term\" TERM; echo $$ > worker; while [ -e worker ]; do sleep 0.05; done' & wait";
     let mut terminal = at_terminal(&machine, "run", script);
     let worker = machine.wait_for_file("worker");
     terminal.press(CTRL_C);
