@@ -129,6 +129,12 @@ rules! {
         "a new primary that refuses writes protects a holder until it is stamped", "it does so afterwards, too";
     PausesNeedTheSentinels, "unnamed-pause", in "takeover-silence",
         "and only while the sentinels name it", "it does so while they are silent, too";
+    PausesAreNoDesertions, "paused-is-deserted", in "takeover-paused",
+        "a former primary under CLIENT PAUSE stays a rival", "it counts as one that refuses writes";
+    OnlyHeldLeasesAreCarried, "any-lease-carried", in "takeover-forced",
+        "a holder puts a lease back only if the former primary has it", "it puts any lease back";
+    ArrivalsAreRecorded, "carried-for-ever", in "takeover-forced",
+        "and only until the new primary has extended it", "it also does so after a forced release there";
     DisplacingEndsWithThePause, "late-displacement", in "failover",
         "a holder ends another lease only while no grant can count", "a delayed request does so later, too";
     AllReplicasAcknowledge, "one-of-two-replicas", in "replicas",

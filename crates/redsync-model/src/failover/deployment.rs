@@ -28,11 +28,15 @@ pub(crate) struct Deployment {
     pub(super) connections_survive: bool,
     /// True if a cut-off primary may be elected again before it has become a replica.
     pub(super) elects_again: bool,
+    /// True if a former primary may pause its writes, and take them again later.
+    pub(super) pauses: bool,
+    /// True if an operator may delete the holder's lease.
+    pub(super) forces: bool,
     /// Which of the properties that must hold sometimes do so here.
     pub(super) sights: &'static [&'static str],
     /// True if the search takes some seconds at most.
     pub(crate) is_quick: bool,
-    broken: Option<Rule>,
+    pub(super) broken: Option<Rule>,
 }
 
 /// How often something may go wrong.
@@ -90,6 +94,8 @@ fn base(name: &'static str, words: &'static str) -> Deployment {
         remembers: false,
         connections_survive: false,
         elects_again: false,
+        pauses: false,
+        forces: false,
         sights: &["holds", "ignores a grant", "holds on a promoted server"],
         is_quick: true,
         broken: None,
@@ -202,6 +208,22 @@ pub(crate) fn all() -> Vec<Deployment> {
             faults: Faults { failovers: 2, ..ONE_FAILOVER },
             sights: &["holds", "outlasts a takeover", "holds without a lease"],
             ..remembering("takeover-silence", "the same with two failovers, and sentinels that may be silent")
+        },
+        Deployment {
+            word: Some(1),
+            pauses: true,
+            ..remembering(
+                "takeover-paused",
+                "two servers, one failover; the former primary pauses its writes",
+            )
+        },
+        Deployment {
+            word: Some(1),
+            is_planned: true,
+            needs_replicas: true,
+            forces: true,
+            sights: &["holds", "outlasts a takeover", "holds without a lease"],
+            ..remembering("takeover-forced", "two servers, one planned failover, and a forced release")
         },
         Deployment {
             servers: 1,

@@ -1,11 +1,11 @@
 //! What a client believes: the rules (a) to (f) of the module's page.
 
-use redsync_proto::Uptime;
+use redsync_proto::failover::Epoch;
 
 use super::deployment::Deployment;
 use super::state::{Connection, Identity, Marker, Request, Role, State};
 use crate::rules::Rule;
-use crate::time::{TICK, quarantine};
+use crate::time::{quarantine, ticks};
 
 impl Deployment {
     /// (a) The script that reads the marker of `server`, and writes it if it is missing or names another server. Returns the marker,
@@ -37,17 +37,22 @@ impl Deployment {
     }
 
     /// True if a marker that names `one` is valid on the server `other`.
-    fn is_same(&self, one: Identity, other: Identity) -> bool {
-        (one.run == other.run || !self.keeps(Rule::ReplicasAreRefused))
-            && (one.history == other.history || !self.keeps(Rule::MarkersNameTheHistory))
-            && (self.counts_the_same(one, other)
-                // Its counters were reset, and it was not elected since.
-                || other.elections == 0 && self.keeps(Rule::ResetsAreNoElections))
+    fn is_same(&self, mut one: Identity, mut other: Identity) -> bool {
+        match self.broken {
+            Some(Rule::ReplicasAreRefused) => other.run = one.run,
+            Some(Rule::MarkersNameTheHistory) => other.history = one.history,
+            Some(Rule::MarkersNameTheReset) => other.resets = one.resets,
+            Some(Rule::ResetsAreNoElections) => {
+                (one.elections, other.elections) = (one.elections + 1, other.elections + 1);
+            }
+            _ => {}
+        }
+        one.continues_in(&other)
     }
 
-    fn counts_the_same(&self, one: Identity, other: Identity) -> bool {
-        one.elections == other.elections
-            && (one.resets == other.resets || !self.keeps(Rule::MarkersNameTheReset))
+    /// The epoch that a client reads from `marker`.
+    pub(super) fn epoch(&self, marker: Marker) -> Epoch {
+        Epoch { age: ticks(marker.age), cut_off: ticks(self.cut_off) }
     }
 
     /// The client receives the answer to its request. It believes that it holds the lock, or does not count the answer.
@@ -72,7 +77,9 @@ impl Deployment {
         } else {
             self.grant_counts(marker, request)
         };
+        self.record_arrival(state, client, connection);
         if counts {
+            state.is_revived |= state.is_forced;
             state.clients[client].holds = me.holds.max(self.expiries[client] - request.ago);
         }
         self.remember(state, client, true);
@@ -112,22 +119,24 @@ impl Deployment {
         self.run_script(state, client, server)
     }
 
-    /// (c) True if the quarantine was over when the client sent its request. The library's `Quarantine` decides.
+    /// (c) True if the quarantine was over when the client sent its request.
     pub(super) fn grant_counts(&self, marker: Marker, request: Request) -> bool {
         let longest = if self.keeps(Rule::OneCeilingForAll) { self.ceiling() } else { marker.longest };
-        let cut_off = if self.keeps(Rule::CutOffPrimariesAreAwaited) { self.cut_off } else { 0 };
         let sent = if self.keeps(Rule::QuarantinesCountRequests) { request.ago } else { 0 };
-        let uptime = match marker.age.checked_sub(cut_off) {
-            Some(ticks) => Uptime::AtLeast(TICK * u32::from(ticks)),
-            None => Uptime::Contested(TICK * u32::from(cut_off - marker.age)),
-        };
-        quarantine(longest).vote(uptime, TICK * u32::from(sent)).is_ok()
+        let epoch = self.epoch_unless_broken(Rule::CutOffPrimariesAreAwaited, marker);
+        quarantine(longest).vote(epoch.uptime(), ticks(sent)).is_ok()
     }
 
     /// (d) True if no cut-off primary grants leases any more, and none has granted this one to another client.
     fn extension_counts(&self, marker: Marker, holds: u8) -> bool {
-        let is_over = marker.age >= self.cut_off || !self.keeps(Rule::ExtensionsAwaitCutOffPrimaries);
-        is_over && (holds > 0 || !self.keeps(Rule::ExtensionsNeedALease))
+        let epoch = self.epoch_unless_broken(Rule::ExtensionsAwaitCutOffPrimaries, marker);
+        epoch.contested().is_none() && (holds > 0 || !self.keeps(Rule::ExtensionsNeedALease))
+    }
+
+    /// The mutant of `rule` forgets that a former primary may be cut off.
+    fn epoch_unless_broken(&self, rule: Rule, marker: Marker) -> Epoch {
+        let epoch = self.epoch(marker);
+        if self.keeps(rule) { epoch } else { Epoch { cut_off: ticks(0), ..epoch } }
     }
 
     /// (e) What a client believes when it receives the push for a grant: nothing. It asks for the lease.

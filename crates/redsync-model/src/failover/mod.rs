@@ -29,11 +29,13 @@
 //! - (j) A new primary that refuses writes, and still has its predecessor's marker, has its whole quarantine before it. That protects
 //!   the holder as an extension does, while the sentinels name this server.
 //! - (k) A holder's extension may end another client's lease until stamp + L, because that grant does not count. The server checks the time.
+//! - (l) A holder puts back only a lease that the failover has lost. One that an operator has deleted stays deleted.
 //!
 //! The model assumes two things. Without sentinels, a replica takes over only from the primary that it follows. And no replica
 //! returns to a former primary that has clients without sentinels; otherwise there would be no L either.
 //!
-//! Rule (c) runs the library's `Quarantine`. The other rules are written anew here, so they check the design and not the code.
+//! The decisions are the library's own: `redsync_proto::failover` and `Quarantine`. The model supplies the order of the requests,
+//! and what servers and sentinels reply. `tests/marker.rs` holds the Lua scripts of (a) and (k) to the same functions.
 //!
 //! A state has no clock, only the time until something ends or since it began. So the search sees every reachable state, however
 //! long the deployment runs.

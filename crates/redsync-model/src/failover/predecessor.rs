@@ -1,50 +1,62 @@
-//! What a holder concludes from the primary that it has left: the rules (g) to (j) of the module's page.
+//! What a holder concludes from the primary that it has left: the rules (g) to (j) and (l) of the module's
+//! page. The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what they are told.
+
+use std::time::Duration;
+
+use redsync_proto::failover::{FormerPrimary, ProbedLease, Progress, outlasts_rivals};
 
 use super::deployment::Deployment;
 use super::state::{Client, Connection, Predecessor, Request, Role, State};
 use crate::rules::Rule;
+use crate::time::ticks;
 
 impl Deployment {
-    /// (i) The client remembers its server, in case another one takes over. `has_answered` is false if it has only connected.
+    /// (i) The client remembers its server, in case another one takes over. `has_answered` is false if it has
+    /// only connected.
     pub(super) fn remember(&self, state: &mut State, client: usize, has_answered: bool) {
-        let Some(Connection { server, marker, named, is_stamped: true }) = state.clients[client].connection
-        else {
-            return;
-        };
+        let me = &mut state.clients[client];
+        let Some(Connection { server, marker, named, is_stamped: true }) = me.connection else { return };
         let is_too_early = has_answered && !self.keeps(Rule::PredecessorsWereUncontested);
-        if self.remembers && (marker.age >= self.cut_off || is_too_early) {
-            let identity = marker.identity;
-            state.clients[client].predecessor = Some(Predecessor {
-                server,
-                identity,
-                unseen: named,
-                replaced: None,
-                is_demoted: false,
-                is_deserted: false,
-            });
+        if !self.remembers || self.epoch(marker).contested().is_some() && !is_too_early {
+            return;
+        }
+        match &mut me.predecessor {
+            Some(same) if same.identity == marker.identity => same.observed.record_sight(ticks(named)),
+            other => {
+                let observed = FormerPrimary::seen(ticks(named));
+                *other = Some(Predecessor { server, identity: marker.identity, observed });
+            }
         }
     }
 
     /// (h) The client asks its former primary to extend the lease, too, and what has become of it.
     pub(super) fn ask_predecessor(&self, state: &mut State, client: usize) {
-        let Client { predecessor: Some(mut predecessor), mut request, .. } = state.clients[client] else {
+        let Client { predecessor: Some(predecessor), request, .. } = &mut state.clients[client] else {
             return;
         };
-        let server = &mut state.servers[predecessor.server];
+        let (server, observed) = (&mut state.servers[predecessor.server], &mut predecessor.observed);
         if server.role == Role::Replica {
-            predecessor.is_demoted = true;
-        } else if !server.accepts_writes() {
-            predecessor.is_deserted |=
-                predecessor.replaced.is_some() || !self.keeps(Rule::DesertionsFollowTheTakeover);
-        } else if let Some(request) = &mut request
-            && let Some(lease) = server.keys.lease.as_mut().filter(|lease| lease.client == client)
-        {
-            request.is_on_both = true;
+            return observed.record_demotion();
+        }
+        if server.is_paused && self.keeps(Rule::PausesAreNoDesertions) {
+            // It does not reply.
+            return;
+        }
+        let accepts_writes = server.accepts_writes();
+        if !accepts_writes {
+            observed.record_desertion();
+            observed.is_deserted |= !self.keeps(Rule::DesertionsFollowTheTakeover);
+        }
+        let lease = server.keys.lease.as_mut().filter(|lease| lease.client == client);
+        let Some((request, lease)) = request.as_mut().zip(lease) else { return };
+        if accepts_writes {
+            request.on_former = ProbedLease::Extended;
             if self.keeps(Rule::PredecessorsExtendToo) {
                 lease.left = self.expiries[client];
             }
+        } else if self.forces {
+            request.on_former = ProbedLease::Unchanged;
         }
-        (state.clients[client].predecessor, state.clients[client].request) = (Some(predecessor), request);
     }
 
     /// (g) to (j) True if the client believes an extension that (d) does not let it believe.
@@ -62,48 +74,77 @@ impl Deployment {
         if !self.keeps(Rule::PausesNeedTheSentinels) {
             connection.named = 0;
         }
+        // (j) A server that is cut off itself refuses writes for ever.
+        if !connection.is_stamped && self.word.is_none_or(|word| connection.named > word) {
+            return false;
+        }
         let by_predecessor = self.rivals_by_predecessor(state, client, connection, request);
         let rivals = match connection.is_stamped {
-            true => {
-                let by_marker = self.cut_off.saturating_sub(connection.marker.age);
-                Some(by_predecessor.map_or(by_marker, |rivals| rivals.min(by_marker)))
-            }
-            // (j) A server that is cut off itself refuses writes for ever.
-            false => by_predecessor.filter(|_| self.word.is_some_and(|word| connection.named <= word)),
+            true => Some(self.epoch(connection.marker).rivals_for(by_predecessor)),
+            false => by_predecessor.filter(|_| self.carry(&mut state.clients[client], request)),
         };
-        // (g)
-        rivals.is_some_and(|rivals| holds > rivals || !self.keeps(Rule::LeasesOutlastRivals))
+        let lease_left = if self.keeps(Rule::LeasesOutlastRivals) { ticks(holds) } else { Duration::MAX };
+        rivals.is_some_and(|rivals| outlasts_rivals(lease_left, rivals))
     }
 
-    /// (h), (i) For how many more ticks a server other than that of `connection` may grant the lock. Nothing if the predecessor does
-    /// not tell.
+    /// (h), (i) For how much longer a server other than that of `connection` may grant the lock. `None` if
+    /// the predecessor does not tell.
     fn rivals_by_predecessor(
         &self,
         state: &mut State,
         client: usize,
         Connection { server, marker, named, is_stamped }: Connection,
         request: Request,
-    ) -> Option<u8> {
-        let predecessor = state.clients[client].predecessor.as_mut()?;
+    ) -> Option<Duration> {
+        let Predecessor { identity, observed, .. } = state.clients[client].predecessor.as_mut()?;
         let it = state.servers[server];
-        let follows = it.parent == Some(predecessor.identity.history);
-        if server == predecessor.server || !follows && self.keeps(Rule::SuccessorsFollowDirectly) {
-            return None;
-        }
-        // A primary in between began after the last sight, and ended before this server's stamp.
-        let between = predecessor.unseen.saturating_sub(if is_stamped { marker.age } else { 0 });
-        if between >= self.expiries[client] && self.keeps(Rule::NoPrimaryGoesUnseen) {
+        let parent = if self.keeps(Rule::SuccessorsFollowDirectly) { it.parent? } else { identity.history };
+        if !identity.is_succeeded_by(&it.identity.run, &parent) {
             return None;
         }
         if !is_stamped {
-            predecessor.unseen = predecessor.unseen.min(named);
+            observed.record_pause(ticks(named));
         }
-        let replaced = *predecessor.replaced.get_or_insert(0);
-        if predecessor.is_demoted || request.is_on_both {
-            return Some(0);
+        let age = ticks(if is_stamped { marker.age } else { 0 });
+        let expiry = if self.keeps(Rule::NoPrimaryGoesUnseen) { self.expiries[client] } else { u8::MAX };
+        if !observed.is_only_rival(age, ticks(expiry)) {
+            return None;
         }
-        // Its replicas may come back. Then it grants to clients that the sentinels have not sent away yet.
-        let left = self.word?.saturating_sub(replaced);
-        predecessor.is_deserted.then_some(if self.keeps(Rule::DesertionsMayEnd) { left } else { 0 })
+        observed.record_successor();
+        let left_within = self.word.map(|word| if self.keeps(Rule::DesertionsMayEnd) { word } else { 0 });
+        observed.rivals_for(request.on_former, left_within.map(ticks))
+    }
+
+    /// (l) True if the holder may put back a lease that its server lacks. Without forced releases it always
+    /// may, which is the worst case for mutual exclusion.
+    pub(super) fn may_put_back(&self, me: Client, request: Request) -> bool {
+        !self.forces
+            || me.progress == Progress::Carried
+            || me.progress.was_left_behind(self.on_former(request))
+    }
+
+    /// (l) Carries the lease while a new primary refuses writes. False if the holder may not.
+    fn carry(&self, me: &mut Client, request: Request) -> bool {
+        if !self.forces {
+            return true;
+        }
+        let may_carry = me.progress.may_carry(ProbedLease::Unknown, self.on_former(request));
+        if may_carry {
+            me.progress = me.progress.then(Progress::Carried);
+        }
+        may_carry
+    }
+
+    /// (l) Records that the server of `connection` has extended the lease.
+    pub(super) fn record_arrival(&self, state: &mut State, client: usize, connection: Connection) {
+        let me = &mut state.clients[client];
+        let is_successor = me.predecessor.is_some_and(|it| it.server != connection.server);
+        if self.forces && is_successor && connection.is_stamped && self.keeps(Rule::ArrivalsAreRecorded) {
+            me.progress = me.progress.then(Progress::Arrived);
+        }
+    }
+
+    fn on_former(&self, request: Request) -> ProbedLease {
+        if self.keeps(Rule::OnlyHeldLeasesAreCarried) { request.on_former } else { ProbedLease::Unchanged }
     }
 }

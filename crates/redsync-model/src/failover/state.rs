@@ -1,6 +1,11 @@
 //! Servers and clients, and what a tick changes.
 
+use std::time::Duration;
+
+use redsync_proto::failover::{FormerPrimary, Incarnation, ProbedLease, Progress};
+
 use super::deployment::{Deployment, Faults};
+use crate::time::{TICK, ticks};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
@@ -12,6 +17,10 @@ pub(crate) struct State {
     pub(super) newest: Identity,
     /// True if a marker was replaced although its server has remembered every lease since.
     pub(super) is_stamped_in_vain: bool,
+    /// True if an operator has deleted the first client's lease.
+    pub(super) is_forced: bool,
+    /// True if that client has believed an extension since.
+    pub(super) is_revived: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -23,6 +32,8 @@ pub(super) struct Server {
     pub(super) parent: Option<u8>,
     /// True if it refuses writes because no replica follows it.
     pub(super) is_deserted: bool,
+    /// True while `CLIENT PAUSE` delays its writes.
+    pub(super) is_paused: bool,
     /// For how many ticks, this one included, the sentinels' last word for it is recent although it was replaced.
     pub(super) named: u8,
 }
@@ -35,18 +46,7 @@ pub(super) enum Role {
     Replica,
 }
 
-/// What tells one primary from another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Identity {
-    /// The run id: new when a server starts.
-    pub(super) run: u8,
-    /// The replication id: new when a server becomes the primary. Its replicas adopt it.
-    pub(super) history: u8,
-    /// How often the server was elected since its counters were reset.
-    pub(super) elections: u8,
-    /// How often they were reset.
-    pub(super) resets: u8,
-}
+pub(super) type Identity = Incarnation<u8>;
 
 /// What a server stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -78,6 +78,8 @@ pub(super) struct Client {
     /// For how many ticks the client believes that it holds the lock.
     pub(super) holds: u8,
     pub(super) predecessor: Option<Predecessor>,
+    /// Only deployments with forced releases keep track of it.
+    pub(super) progress: Progress,
 }
 
 /// What a client remembers of a primary.
@@ -86,13 +88,7 @@ pub(super) struct Predecessor {
     pub(super) server: usize,
     /// What its marker named.
     pub(super) identity: Identity,
-    /// How many ticks ago the sentinels named it, or a successor without a stamp. Without sentinels: how many ticks ago it answered.
-    pub(super) unseen: u8,
-    /// How many ticks ago the client first saw a successor, if it has.
-    pub(super) replaced: Option<u8>,
-    pub(super) is_demoted: bool,
-    /// True if it refused writes after the client had seen the successor.
-    pub(super) is_deserted: bool,
+    pub(super) observed: FormerPrimary,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -113,8 +109,8 @@ pub(super) struct Request {
     pub(super) ago: u8,
     /// True if the server has granted or extended the lease, and the client has not received the answer.
     pub(super) is_applied: bool,
-    /// True if the client's former primary has extended the lease, too.
-    pub(super) is_on_both: bool,
+    /// What the client's former primary has replied to the same extension.
+    pub(super) on_former: ProbedLease,
 }
 
 impl State {
@@ -130,6 +126,7 @@ impl State {
             keys: Keys::default(),
             parent: None,
             is_deserted: false,
+            is_paused: false,
             named: 0,
         };
         let mut state = Self {
@@ -138,6 +135,8 @@ impl State {
             faults: deployment.faults,
             newest: Identity { run: deployment.servers as u8 - 1, history: 0, elections: 0, resets: 0 },
             is_stamped_in_vain: false,
+            is_forced: false,
+            is_revived: false,
         };
         if deployment.remembers {
             let (primary, holds) = (&mut state.servers[0], deployment.expiries[0]);
@@ -190,9 +189,7 @@ impl State {
                 }
             }
             if let Some(predecessor) = &mut client.predecessor {
-                predecessor.unseen = (predecessor.unseen + 1).min(expiry + deployment.cut_off - 1);
-                let word = deployment.word.unwrap_or(0);
-                predecessor.replaced = predecessor.replaced.map(|ago| (ago + 1).min(word));
+                predecessor.tick(deployment, *expiry);
             }
             let request = client.request.map(|request| Request { ago: request.ago + 1, ..request });
             // An answer is worth nothing after the expiry.
@@ -204,7 +201,7 @@ impl State {
 impl Server {
     pub(super) const fn accepts_writes(&self) -> bool {
         match self.role {
-            _ if self.is_deserted => false,
+            _ if self.is_deserted || self.is_paused => false,
             Role::Primary => true,
             Role::CutOff(left) => left > 0,
             Role::Replica => false,
@@ -213,6 +210,27 @@ impl Server {
 
     pub(super) fn is_leased_to(&self, client: usize) -> bool {
         self.keys.lease.is_some_and(|lease| lease.client == client)
+    }
+}
+
+impl Predecessor {
+    /// Ages stop growing where no rule can tell them apart, so that the number of states is finite.
+    fn tick(&mut self, deployment: &Deployment, expiry: u8) {
+        let observed = &mut self.observed;
+        observed.grow_older(TICK);
+        observed.unseen = observed.unseen.min(ticks(expiry + deployment.cut_off - 1));
+        let oldest = ticks(deployment.word.map_or(0, |word| word + 1));
+        for age in observed.demoted.iter_mut().chain(&mut observed.replaced) {
+            *age = oldest.min(*age);
+        }
+        observed.longest_gap =
+            if observed.longest_gap < ticks(expiry) { Duration::ZERO } else { ticks(expiry) };
+    }
+}
+
+impl Request {
+    pub(super) const fn new(extends: bool) -> Self {
+        Self { extends, ago: 0, is_applied: false, on_former: ProbedLease::Unknown }
     }
 }
 

@@ -44,6 +44,12 @@ pub(crate) enum Step {
     ChangeReplicas {
         server: usize,
     },
+    /// A former primary begins or ends a `CLIENT PAUSE`.
+    TogglePause {
+        server: usize,
+    },
+    /// An operator deletes the lease on the primary.
+    Force,
     /// A client releases its lease. The server grants it to `next`, a waiter.
     Release {
         client: usize,
@@ -98,7 +104,7 @@ const SOMETIMES: [(&str, Condition); 6] = [
     ("outlasts a takeover", |deployment, state| {
         let Client { connection, holds, predecessor, .. } = state.clients[0];
         let is_young = |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
-        let has_successor = predecessor.is_some_and(|predecessor| predecessor.replaced.is_some());
+        let has_successor = predecessor.is_some_and(|predecessor| predecessor.observed.replaced.is_some());
         let lasts_longer = state.servers.iter().all(|server| {
             server.role == Role::Primary || server.keys.lease.is_none_or(|lease| lease.left < holds)
         });
@@ -133,7 +139,9 @@ impl Model for Deployment {
         steps.push(Step::Tick);
         if self.remembers {
             self.client_steps(state, 0, steps);
-            steps.extend((0..state.servers.len()).map(|server| Step::Try { server }));
+            if !state.is_forced {
+                steps.extend((0..state.servers.len()).map(|server| Step::Try { server }));
+            }
         } else {
             (0..state.clients.len()).for_each(|client| self.client_steps(state, client, steps));
         }
@@ -156,7 +164,8 @@ impl Model for Deployment {
             Property::always("a server that remembers every lease keeps its marker", |_, state: &State| {
                 !state.is_stamped_in_vain
             });
-        [always, in_vain].into_iter().chain(sometimes).collect()
+        let forced = Property::always("a forced release stays", |_, state: &State| !state.is_revived);
+        [always, in_vain, forced].into_iter().chain(sometimes).collect()
     }
 }
 
@@ -229,6 +238,9 @@ impl Deployment {
             }
             Role::CutOff(_) => {
                 steps.push(Step::Demote { server });
+                if self.pauses {
+                    steps.push(Step::TogglePause { server });
+                }
                 if self.elects_again && faults.failovers > 0 {
                     steps.push(Step::ElectAgain { server });
                 }
@@ -239,6 +251,13 @@ impl Deployment {
                 }
                 if faults.flushes > 0 {
                     steps.push(Step::FlushAll);
+                }
+                if self.forces
+                    && it.accepts_writes()
+                    && it.is_leased_to(0)
+                    && state.clients[0].request.is_none()
+                {
+                    steps.push(Step::Force);
                 }
             }
         }
@@ -255,6 +274,11 @@ impl Deployment {
             Step::AskPredecessor { client } => self.ask_predecessor(state, client),
             Step::Try { server } => self.try_once(state, server),
             Step::ChangeReplicas { server } => state.servers[server].is_deserted ^= true,
+            Step::TogglePause { server } => state.servers[server].is_paused ^= true,
+            Step::Force => {
+                let primary = state.primary();
+                (state.servers[primary].keys.lease, state.is_forced) = (None, true);
+            }
             Step::Release { client, next } => self.release(state, client, next),
             Step::CatchUp { replica, with } => {
                 let Server { identity, keys, .. } = state.servers[with];
@@ -280,7 +304,7 @@ impl Deployment {
             }
             Step::Demote { server } => {
                 let it = &mut state.servers[server];
-                (it.role, it.parent, it.is_deserted) = (Role::Replica, None, false);
+                (it.role, it.parent, it.is_deserted, it.is_paused) = (Role::Replica, None, false, false);
                 if !self.connections_survive {
                     state.hang_up(server);
                 }
@@ -321,7 +345,7 @@ impl Deployment {
     fn try_once(&self, state: &mut State, server: usize) {
         let it = state.servers[server];
         let is_heeded = !self.is_planned || it.role == Role::Primary || it.named > 0;
-        let request = Request { extends: false, ago: 0, is_applied: true, is_on_both: false };
+        let request = Request::new(false);
         if is_heeded
             && it.accepts_writes()
             && self.run_script(state, 1, server).is_some_and(|marker| self.grant_counts(marker, request))
@@ -343,7 +367,7 @@ impl Deployment {
 
     /// The server grants or extends the lease, or refuses.
     fn apply(&self, state: &mut State, client: usize) {
-        let Client { connection: Some(connection), request: Some(request), .. } = state.clients[client]
+        let me @ Client { connection: Some(connection), request: Some(request), .. } = state.clients[client]
         else {
             return;
         };
@@ -356,11 +380,11 @@ impl Deployment {
         }
         // A holder may take its lease again where the server has lost it.
         // (k) A holder also ends another lease while no grant can count.
-        let is_paused = server.keys.marker.is_some_and(|marker| marker.age < self.cut_off);
+        let is_paused = server.keys.marker.is_some_and(|marker| self.epoch(marker).contested().is_some());
         let displaces = request.extends
             && self.is_present(client)
             && (is_paused || !self.keeps(Rule::DisplacingEndsWithThePause));
-        let is_free = server.keys.lease.is_none() || displaces;
+        let is_free = (server.keys.lease.is_none() || displaces) && self.may_put_back(me, request);
         if !server.accepts_writes() || !is_free && !server.is_leased_to(client) {
             state.clients[client].request = None;
             return;
@@ -408,7 +432,7 @@ impl Deployment {
 }
 
 fn send(state: &mut State, client: usize, extends: bool) {
-    state.clients[client].request = Some(Request { extends, ago: 0, is_applied: false, is_on_both: false });
+    state.clients[client].request = Some(Request::new(extends));
 }
 
 fn restart(state: &mut State, keeps_keys: bool) {

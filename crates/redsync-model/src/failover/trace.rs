@@ -46,6 +46,11 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             true => format!("server {} loses its replicas", server + 1),
             false => format!("server {} gets a replica", server + 1),
         },
+        Step::TogglePause { server } => match after.servers[server].is_paused {
+            true => format!("server {} pauses its writes", server + 1),
+            false => format!("server {} takes writes again", server + 1),
+        },
+        Step::Force => format!("an operator deletes the lease on server {}", before.primary() + 1),
         Step::Release { client, next } => {
             let next =
                 next.map_or(String::new(), |next| format!(", and the server grants it to {}", name(next)));

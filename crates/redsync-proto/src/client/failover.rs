@@ -6,7 +6,7 @@
 //!
 //! | type | question |
 //! | --- | --- |
-//! | [`Incarnation`] | Was the new primary a replica of the one that the client has left? |
+//! | [`Incarnation`] | Is this still the primary that wrote the marker key? |
 //! | [`Epoch`] | By the marker's age, do grants count, and for how long may there be rivals? |
 //! | [`FormerPrimary`] | Does the primary that the client has left rule out rivals earlier? |
 //! | [`Progress`] | May the client put back a lease that the new primary lacks? |
@@ -24,9 +24,23 @@ pub struct Incarnation<Id> {
     pub run: Id,
     /// The replication id: new when a replica is promoted. Its own replicas adopt it.
     pub history: Id,
+    /// How often the server was told to be or to follow a primary, since its statistics were reset.
+    pub elections: Id,
+    /// Tells one reset of the statistics from another.
+    pub resets: Id,
 }
 
-impl<Id: PartialEq> Incarnation<Id> {
+impl<Id: PartialEq + Default> Incarnation<Id> {
+    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua` follows this rule.
+    ///
+    /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may survive a restart.
+    /// Both survive if a primary that was only cut off is elected again. A reset alone is no election.
+    pub fn continues_in(&self, present: &Self) -> bool {
+        let is_unelected = present.elections == Id::default()
+            || self.elections == present.elections && self.resets == present.resets;
+        self.run == present.run && self.history == present.history && is_unelected
+    }
+
     /// True if a primary was promoted from among the replicas of this one. It has the run id `run`, and had the
     /// replication id `former_history` until then.
     pub fn is_succeeded_by(&self, run: &Id, former_history: &Id) -> bool {

@@ -8,8 +8,23 @@ const fn seconds(count: u64) -> Duration {
 const LEFT_WITHIN: Option<Duration> = Some(seconds(3));
 
 #[test]
+fn a_marker_ends_with_a_restart_a_promotion_or_an_election_but_not_with_a_reset() {
+    let marked = Incarnation { run: 1, history: 1, elections: 1, resets: 0 };
+    assert!(marked.continues_in(&marked));
+    assert!(marked.continues_in(&Incarnation { elections: 0, resets: 1, ..marked }));
+    for present in [
+        Incarnation { run: 2, ..marked },
+        Incarnation { history: 2, ..marked },
+        Incarnation { elections: 2, ..marked },
+        Incarnation { resets: 1, ..marked },
+    ] {
+        assert!(!marked.continues_in(&present), "{present:?}");
+    }
+}
+
+#[test]
 fn a_successor_is_another_server_that_had_the_same_history() {
-    let former = Incarnation { run: 1, history: 5 };
+    let former = Incarnation { run: 1, history: 5, elections: 0, resets: 0 };
     let follows = [(2, 5), (1, 5), (2, 6)].map(|(run, history)| former.is_succeeded_by(&run, &history));
     assert_eq!(follows, [true, false, false]);
 }

@@ -70,9 +70,9 @@ pub(crate) struct Predecessor {
 impl Predecessor {
     /// Reads the marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
     pub(crate) fn incarnation(&self) -> Incarnation<&str> {
-        let mut fields = std::str::from_utf8(&self.marker).unwrap_or_default().split(':');
+        let mut fields = std::str::from_utf8(&self.marker).unwrap_or_default().split([':', ' ']);
         let mut next = || fields.next().unwrap_or_default();
-        Incarnation { run: next(), history: next() }
+        Incarnation { run: next(), history: next(), elections: next(), resets: "" }
     }
 
     /// Returns the observations, with their present ages.
