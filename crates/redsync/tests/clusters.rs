@@ -145,6 +145,85 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
     moving.finish();
 }
 
+/// Counts the requests that members have refused with `TRYAGAIN`, or received after an `ASK`.
+fn detours(cluster: &Cluster) -> u64 {
+    let of = |server: &RedisServer| {
+        let errors = server.info("errorstats");
+        let tries =
+            errors.lines().find_map(|line| line.strip_prefix("errorstat_TRYAGAIN:count=")?.parse().ok());
+        tries.unwrap_or(0) + server.command_count("asking")
+    };
+    primaries(cluster).map(of).sum()
+}
+
+/// Runs `request` until it has been refused several times, then `end_move`. Returns the request's result.
+async fn through_move<T: Send + 'static>(
+    cluster: &Cluster,
+    request: impl Future<Output = T> + Send + 'static,
+    end_move: impl FnOnce(),
+) -> T {
+    let (before, request) = (detours(cluster), tokio::spawn(request));
+    wait_until("the client tries again", DEADLINE, || detours(cluster) > before + 4 || request.is_finished());
+    assert!(!request.is_finished(), "the request has ended while the slot moves");
+    end_move();
+    request.await.unwrap()
+}
+
+/// A lock whose requests may take as long as the test.
+fn patient(redsync: &Redsync, name: &str) -> redsync::Mutex {
+    redsync.mutex(name).expiry(EXPIRY).timeout_factor(0.9).renew(false)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_outlasts_each_order_of_redirections() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
+    let begin_move = |name| {
+        let slot = cluster.slot_of(name);
+        cluster.begin_move(slot, another(cluster.owner(slot)))
+    };
+
+    // TRYAGAIN from the owner, then MOVED: it has only some of the keys that a release names.
+    let guard = patient(&redsync, "a").lock().await.unwrap();
+    let moving = begin_move("a");
+    through_move(&cluster, async move { guard.unlock().await }, || moving.finish()).await.unwrap();
+
+    // ASK, TRYAGAIN from the importer, then MOVED.
+    let guard = patient(&redsync, "b").lock().await.unwrap();
+    let moving = begin_move("b");
+    moving.move_key("b");
+    through_move(&cluster, async move { guard.unlock().await }, || moving.finish()).await.unwrap();
+
+    // ASK, then MOVED from an importer that has given up. The owner keeps the slot.
+    let (slot, mutex) = (cluster.slot_of("c"), patient(&redsync, "c"));
+    let (owner, _moving) = (cluster.owner(slot), begin_move("c"));
+    let cancel =
+        |member| drop(cluster.server(member).command(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]));
+    cancel(another(owner));
+    let tried = through_move(&cluster, async move { mutex.try_lock().await }, || cancel(owner)).await;
+    assert!(tried.unwrap().is_some());
+
+    // MOVED, then ASK from the new owner.
+    let slot = cluster.slot_of("d");
+    cluster.move_slot(slot, another(cluster.owner(slot)));
+    let _moving = begin_move("d");
+    assert!(patient(&redsync, "d").try_lock().await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_is_down_is_not_answered_with_the_url_that_the_user_has_written() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
+    let slot = cluster.slot_of("name");
+    cluster.server(cluster.owner(slot)).command(&["CLUSTER", "DELSLOTS", &slot.to_string()]);
+
+    let error = patient(&redsync, "name").try_lock().await.unwrap_err().to_string();
+
+    assert!(error.contains("CLUSTERDOWN") && !error.contains("in place of"), "{error}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     let cluster = Cluster::start();

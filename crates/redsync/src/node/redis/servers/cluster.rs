@@ -87,23 +87,22 @@ impl Cluster {
     /// The caller's deadline ends it. A request is repeated only if a server has refused it or never received it.
     pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
         let slot = key_of(&command).map(slot_of);
-        let mut pause = FIRST_PAUSE;
-        for _ in 0..MAX_TRIES {
+        let (mut pause, mut moves) = (FIRST_PAUSE, 0);
+        while moves < MAX_MOVES {
             let (address, link) = self.link(slot).await?;
             let value = match self.unless_replaced(slot, &address, link.exchange(command.clone())).await {
                 Ok(value) => value,
                 Err(fault) => {
                     let has_moved = self.link(slot).await.is_ok_and(|(present, _)| present != address);
-                    match fault.applied() == Applied::No && has_moved {
-                        true => continue,
-                        false => return Err(fault),
+                    if fault.applied() != Applied::No || !has_moved {
+                        return Err(fault);
                     }
+                    moves += 1;
+                    continue;
                 }
             };
-            let Value::Error(error) = &value else { return Reply::read(value, self.account()) };
-            let target = redirection(error.details(), &address.0);
-            match (error.code(), target) {
-                ("MOVED", Some((slot, owner))) => {
+            let value = match redirected(&value, &address) {
+                Some(("MOVED", slot, owner)) => {
                     match owner {
                         Redirected::To(owner) => self.moved(slot, &owner),
                         // The redirection has no host, but the slot map has.
@@ -114,23 +113,26 @@ impl Cluster {
                         // again.
                         return Err(NodeFault::refused("MOVED", "the lock has just moved to another server"));
                     }
+                    moves += 1;
+                    continue;
                 }
-                ("ASK", Some((_, importer))) => {
-                    let mut value = value;
-                    for link in self.links_to(&importer) {
-                        value = link.exchange_with_asking(command.clone()).await?;
-                        if !has_moved(&value) {
-                            break;
-                        }
-                    }
-                    return Reply::read(value, self.account());
-                }
-                // Some of the lock's keys have moved, and others have not.
-                ("TRYAGAIN", _) => {
+                Some(("ASK", _, importer)) => self.ask(&importer, &command).await?.unwrap_or(value),
+                _ => value,
+            };
+            let Value::Error(error) = &value else { return Reply::read(value, self.account()) };
+            match error.code() {
+                // The slot is moving. Only some of the lock's keys have moved, or the importer disagrees with the
+                // owner for a moment. The next try begins at the owner again.
+                "TRYAGAIN" | "MOVED" | "ASK" => {
                     sleep(pause).await;
                     pause = (pause * 2).min(LAST_PAUSE);
                 }
-                ("READONLY" | "CLUSTERDOWN" | "MASTERDOWN", _) => {
+                "CLUSTERDOWN" => {
+                    self.refresh_after_fault(&address).await;
+                    let message = "the cluster is down, or no server keeps this lock's slot (CLUSTERDOWN)";
+                    return Err(NodeFault::refused("CLUSTERDOWN", message));
+                }
+                "READONLY" | "MASTERDOWN" => {
                     self.refresh_after_fault(&address).await;
                     return Reply::read(value, self.account());
                 }
@@ -141,6 +143,17 @@ impl Cluster {
             "MOVED",
             "the members of the cluster name each other for this lock, again and again",
         ))
+    }
+
+    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or is unknown.
+    async fn ask(&self, importer: &Redirected, command: &Command) -> Result<Option<Value>, NodeFault> {
+        for link in self.links_to(importer) {
+            let value = link.exchange_with_asking(command.clone()).await?;
+            if !has_moved(&value) {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
     }
 
     /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client learns that
@@ -370,6 +383,13 @@ impl Cluster {
     }
 }
 
+/// Reads a reply of the server at `from` as a redirection: its code, the slot, and where it leads.
+fn redirected<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
+    let Value::Error(error) = reply else { return None };
+    let (slot, target) = redirection(error.details(), &from.0)?;
+    Some((error.code(), slot, target))
+}
+
 fn slots() -> Command {
     Command::new("CLUSTER").arg("SLOTS")
 }
@@ -390,8 +410,8 @@ impl fmt::Display for Cluster {
     }
 }
 
-/// How often one request may be redirected or repeated.
-const MAX_TRIES: u32 = 100;
+/// How often the slot of one request may change its owner.
+const MAX_MOVES: u32 = 100;
 
 /// The pauses while a slot is moving.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
