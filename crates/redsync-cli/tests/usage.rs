@@ -274,7 +274,7 @@ fn local_locks_follow_the_xdg_specification() {
     assert!(outcome.stderr.contains("neither HOME nor XDG_STATE_HOME"), "{outcome}");
 
     let mut command = machine.command(["lock", "backup"]);
-    let outcome = finish(command.env("XDG_STATE_HOME", "/proc/no/such"));
+    let outcome = finish(command.env("XDG_STATE_HOME", "/dev/null/such"));
     assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(outcome.stderr.contains("cannot create /proc/no/such/redsync"), "{outcome}");
+    assert!(outcome.stderr.contains("cannot create /dev/null/such/redsync"), "{outcome}");
 }

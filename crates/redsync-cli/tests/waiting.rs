@@ -144,6 +144,7 @@ fn queued_at(port: u16) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_signal_ends_redsync_at_once_while_it_identifies_the_servers() {
     let servers = servers(2);
     servers.iter().for_each(RedisServer::pause);
@@ -151,6 +152,7 @@ fn a_signal_ends_redsync_at_once_while_it_identifies_the_servers() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_signal_ends_redsync_at_once_while_an_attempt_hangs() {
     let server = RedisServer::start();
     server.pause();

@@ -60,6 +60,41 @@ fn every_file_of_tests_is_in_a_program() {
     }
 }
 
+#[test]
+fn every_test_that_reads_proc_is_marked_for_linux() {
+    let mut unmarked = Vec::new();
+    for file in files(&Path::new(ROOT).join("crates"), "rs") {
+        let (name, code) = (file.file_stem().unwrap().to_string_lossy(), read(&file));
+        if !file.iter().any(|part| part == "tests") || code.contains("#![cfg(target_os = \"linux\")]") {
+            continue;
+        }
+        // An item's closing brace stands in the first column. One that names the system takes care of itself.
+        let items = code.split("\n}\n").map(|item| item.lines().filter(|it| !it.trim().starts_with("//")));
+        let items = items.map(|lines| lines.collect::<Vec<_>>().join("\n"));
+        let is_marked = |item: &String| item.contains("target_os = \"linux\"") || item.contains("#[ignore");
+        let items: Vec<String> = items.filter(|item| !is_marked(item)).collect();
+        // Each function that names one of these is added to them.
+        let (mut signs, mut next) = (vec!["/proc/".to_owned()], 0);
+        while let Some(sign) = signs.get(next).cloned() {
+            next += 1;
+            let uses = items.iter().flat_map(|item| item.match_indices(&sign).map(|(at, _)| &item[..at]));
+            for (before, rest) in uses.filter_map(|before| before.rsplit_once("fn ")) {
+                let function = format!("{}(", rest.split(['(', '<']).next().unwrap());
+                if !rest.is_empty() && !signs.contains(&function) {
+                    let is_test = before.contains("#[test]") || before.contains("#[tokio::test");
+                    unmarked.extend(is_test.then(|| format!("{name}::{function})")));
+                    signs.push(function);
+                }
+            }
+        }
+    }
+    unmarked.retain(|test| !test.starts_with("documentation::"));
+    assert!(
+        unmarked.is_empty(),
+        "mark these with #[cfg_attr(not(target_os = \"linux\"), ignore = …)]: {unmarked:#?}"
+    );
+}
+
 /// Returns the texts in backticks, without those that contain a line break.
 fn quoted(page: &str) -> impl Iterator<Item = &str> {
     page.lines().flat_map(|line| line.split('`').skip(1).step_by(2))

@@ -1,6 +1,7 @@
 //! Which signals a process ignores or has received, as far as that can be known without /proc.
 //!
-//! The listener takes a signal by sigwait(3), and writes its number to stdout.
+//! The listener takes a signal in a handler, and writes its number to stdout. It does not use sigwait(3): after
+//! Ctrl-Z and `fg`, macOS ends that wait with a signal that nobody has sent.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{self, SigSet};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, getppid, kill_process};
+use signal_hook::iterator::Signals;
 
 use super::processes::{arguments_of, name_of};
 
@@ -77,8 +79,10 @@ pub(crate) fn report_key(mut keys: SigSet) -> Option<()> {
     };
     thread::Builder::new().spawn::<_, ()>(end_with_stdin).ok()?;
     keys.add(PROBE);
+    let mut received = Signals::new(keys.iter().map(|key| key as i32)).ok()?;
+    keys.thread_unblock().ok()?;
     let mut output = io::stdout();
-    output.write_all(&[keys.wait().ok()? as u8]).and_then(|()| output.flush()).ok()?;
+    output.write_all(&[u8::try_from(received.forever().next()?).ok()?]).and_then(|()| output.flush()).ok()?;
     kill_process(getppid()?, Signal::CHILD).ok()
 }
 
@@ -101,7 +105,7 @@ fn is_readable(pipe: &ChildStdout, within: Duration) -> bool {
     rustix::io::retry_on_intr(|| poll(&mut events, Some(&within))) == Ok(1)
 }
 
-/// The kernel delivers the lowest pending signal first, so any key comes before this one.
+/// The listener reports the lowest of the signals that it has received, so any key comes before this one.
 const PROBE: signal::Signal = signal::Signal::SIGVTALRM;
 
 const REPLY_TIMEOUT: Duration = Duration::from_millis(250);
