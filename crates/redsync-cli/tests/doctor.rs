@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Machine, Outcome, SOON, finish};
 use redsync::clock::{Clock, SystemClock};
-use redsync_testkit::{Cluster, Proxy, RedisServer, ServerBuilder, servers, wait_until};
+use redsync_testkit::{
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, servers, wait_until,
+};
 use serde_json::Value;
 
 const SERVERS: &str = include_str!("../../../docs/servers.md");
@@ -311,4 +313,45 @@ fn each_primary_of_a_cluster_is_examined() {
         "{text}"
     );
     assert!(matches!(warnings.as_slice(), [one] if one.starts_with(&evicts)), "{text}");
+}
+
+#[test]
+fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
+    let member = Quirk::Answers("CLUSTER INFO", "cluster_size:3\r\ncluster_slots_ok:16384\r\n");
+    let before_a_cluster =
+        Provider::Envoy.quirks().into_iter().filter(|it| !matches!(it, Quirk::Refuses("CLUSTER", _)));
+    let all =
+        [Provider::Twemproxy.quirks(), Provider::Envoy.quirks(), before_a_cluster.chain([member]).collect()];
+    for quirks in all {
+        let shards = servers(2);
+        let front = Front::before_shards(&shards, &quirks);
+        let machine = Machine::with_urls(&front.url());
+        let (code, text) = doctor(&machine);
+        assert!(code == Some(0) && text.contains("cannot see restarts, replicas or eviction"), "{text}");
+        assert_eq!(in_json(&machine).1, ["note no_subscription", "note cautious"]);
+    }
+}
+
+#[test]
+fn dragonfly_gets_a_remedy_for_restarts_that_it_has() {
+    let dragonfly = Provider::Dragonfly.start();
+    let (code, text) = doctor(&Machine::with_urls(&dragonfly.url()));
+    assert!(code == Some(1) && text.contains("fix: turn the restart guard on\n"), "{text}");
+}
+
+#[test]
+fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
+    let sentinels = Sentinels::start();
+    let primary = sentinels.server(0);
+    let writable = sound().config("replica-read-only", "no").replica_of(primary).start();
+    for (url, finding) in [
+        (sentinels.url("mymaster"), "warning failover"),
+        (format!("{}?failover=on", primary.url()), "note failover"),
+        (format!("{}?failover=off", writable.url()), "warning replica"),
+    ] {
+        let machine = Machine::with_urls(&url);
+        let (kinds, status) = (in_json(&machine).1, machine.redsync(["status", "job"]));
+        assert!(kinds.iter().any(|kind| kind == finding), "{url}: {kinds:?}");
+        assert_eq!(status.stderr.contains("unfit to hold locks"), finding.starts_with("warning"), "{status}");
+    }
 }

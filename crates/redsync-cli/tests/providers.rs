@@ -57,7 +57,7 @@ fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
 
 fn refuses_at_once_for_lack_of_scripts(machine: &Machine) {
     let (run, doctor) = (machine.run_sh("--wait 1m job", "true"), machine.redsync(["doctor"]));
-    assert!(run.code != Some(0) && run.stderr.contains("runs no scripts") && run.took < SOON, "{run}");
+    assert!(run.code != Some(0) && run.stderr.contains("--lua-transaction-mode") && run.took < SOON, "{run}");
     assert!(doctor.code != Some(0) && doctor.stdout.contains("runs no scripts"), "{doctor}");
 }
 
@@ -73,8 +73,8 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
     assert_eq!(object(&status)["fence"], fence(machine, "holder"), "{status}");
 
     let ls = machine.redsync(["ls"]);
-    if matches!(provider, Provider::Envoy | Provider::EnvoyWithPassword | Provider::Twemproxy) {
-        // They have no SCAN. An empty list would be a lie.
+    if provider == Provider::Twemproxy {
+        // It has no SCAN. An empty list would be a lie.
         assert_eq!((ls.code, ls.stdout.as_str()), (Some(69), ""), "{ls}");
         assert!(ls.stderr.contains("SCAN"), "{ls}");
     } else {

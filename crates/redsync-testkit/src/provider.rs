@@ -38,13 +38,13 @@ pub enum Provider {
     Kvrocks,
     /// Two shards behind a proxy without HELLO. INFO comes from a shard, so it looks like one whole Redis.
     Predixy,
-    /// Two shards behind a proxy that has few commands.
+    /// Envoy 1.40 before two shards. INFO has one shard's run id and uptime, and says that it is a cluster.
     Envoy,
     /// The same with a password. It answers HELLO with NOAUTH.
     EnvoyWithPassword,
     /// Two shards behind a proxy that closes the connection at each command that it lacks.
     Twemproxy,
-    /// No run id. Scripts run in Lua 5.4, declare all keys, and get scores as numbers.
+    /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores as numbers.
     Dragonfly,
     /// miniredis 2.30: a wrong `SET NX GET`, no INFO, and no commands after SUBSCRIBE.
     Miniredis,
@@ -167,19 +167,32 @@ impl Provider {
             Self::Upstash => vec![InfoWithout("run_id"), InfoWithoutSection("Replication")],
             Self::Kvrocks => vec![InfoWithout("run_id"), MessagesAsArrays],
             Self::Predixy => vec![Refuses("HELLO", "ERR unknown command 'hello'")],
-            Self::Envoy => BEYOND_PROXIES.map(|name| Refuses(name, "unsupported command")).to_vec(),
+            Self::Envoy => {
+                let lacks =
+                    BEYOND_PROXIES.into_iter().filter(|name| !["INFO", "SCRIPT", "SCAN"].contains(name));
+                let hidden = ["Replication", "Memory", "Persistence"].map(InfoWithoutSection);
+                let others = [InfoShows("redis_mode", "cluster"), WholeTimeInMicros];
+                lacks.map(|name| Refuses(name, "unsupported command")).chain(hidden).chain(others).collect()
+            }
             Self::EnvoyWithPassword => {
                 [vec![Refuses("HELLO", "NOAUTH Authentication required.")], Self::Envoy.quirks()].concat()
             }
             Self::Twemproxy => BEYOND_PROXIES.into_iter().chain(["TIME", "PUBLISH"]).map(ClosesAt).collect(),
-            Self::Dragonfly => vec![InfoWithout("run_id"), DeclaredKeysOnly, ScoresAsNumbers, NoGlobalUnpack],
+            Self::Dragonfly => vec![
+                InfoWithout("run_id"),
+                InfoWithout("aof_enabled"),
+                InfoAdds("dragonfly_version:df-v1.30.0"),
+                DeclaredKeysOnly,
+                ScoresAsNumbers,
+                NoGlobalUnpack,
+            ],
             Self::Miniredis => vec![
                 Refuses("INFO", "ERR section (server) is not supported"),
                 OnlyListensAfterSubscribe,
                 SetNxGetAnswersNil,
             ],
             Self::Fakeredis => vec![Refuses("INFO", "ERR unknown command 'info'"), OnlyListensAfterSubscribe],
-            Self::Garnet => vec![LuaOff],
+            Self::Garnet => vec![LuaOff, InfoAdds("garnet_version:1.0.80")],
         }
     }
 }

@@ -1,8 +1,11 @@
-//! Servers and proxies that lack commands.
+//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs these tests on
+//! Redis 6.2.5 too.
 
-use crate::support::{DEADLINE, over};
+use std::time::Duration;
+
+use crate::support::{DEADLINE, assert_contains, over};
 use redsync::{Error, Redsync, Remedy};
-use redsync_testkit::{Proxy, RedisServer, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, wait_until};
 
 /// A proxy that answers these commands as unknown.
 fn without(server: &RedisServer, commands: &[&str]) -> Proxy {
@@ -48,3 +51,52 @@ async fn the_server_s_own_words_are_passed_on_if_it_refuses_the_login() {
     let error: Error = Redsync::connect([format!("{}/5", server.url())]).await.unwrap_err();
     assert!(error.to_string().contains("DB index is out of range"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
+    let server = RedisServer::start();
+    let redsync = Redsync::builder().urls([server.url()]).expiry(LONG).build().unwrap();
+    let held = redsync.mutex("held").lock().await.unwrap();
+    server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
+    let errors = [
+        redsync.mutex("fenced").fenced().try_lock().await.unwrap_err(),
+        redsync.rw_mutex("{tag}:read").read().try_lock().await.unwrap_err(),
+        held.extend().await.unwrap_err(),
+    ];
+
+    for error in errors {
+        assert_contains(&error.to_string(), &["NOREPLICAS"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
+    let server = RedisServer::start();
+    let mutex = || over([server.url()]).mutex("name").expiry(LONG);
+    let (held, waiter) = (mutex().lock().await.unwrap(), mutex());
+    let mut waiting = tokio::spawn(async move { waiter.lock().await });
+    wait_until("the waiter is in the queue", DEADLINE, || server.waiting("name") == 1);
+    server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
+    // An old server runs the release, and pushes the grant.
+    _ = held.unlock().await;
+
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    waiting.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_versions_whose_scripts_ignore_missing_replicas_get_a_write_beside_them() {
+    let server = RedisServer::start();
+    for (version, is_lax) in [("6.0.16", true), ("6.0.17", false), ("6.2.6", true), ("6.2.7", false)] {
+        let quirks =
+            [Quirk::InfoShows("redis_version", version), Quirk::Refuses("SET", "NOREPLICAS Too few")];
+        let front = Front::before(&server, &quirks);
+        let tried = over([front.url()]).mutex(version).expiry(LONG).fenced().try_lock().await;
+        assert_eq!(tried.is_err(), is_lax, "{version}: {tried:?}");
+    }
+}
+
+/// An expiry whose time-outs no stall of the machine reaches.
+const LONG: Duration = Duration::from_secs(600);

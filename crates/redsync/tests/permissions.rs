@@ -28,7 +28,15 @@ fn documented_rules() -> String {
 
 /// Starts a server with one more user, which has these permissions.
 fn server_with(rules: &str) -> RedisServer {
-    RedisServer::builder().user("redsync", "secret", rules).start()
+    let server = RedisServer::start();
+    // The manual says what to leave out on Redis 6.0.
+    let has_channels = !server.info("server").contains("redis_version:6.0.");
+    let rules =
+        rules.split(' ').filter(|it| has_channels || !it.starts_with('&') && !it.ends_with("channels"));
+    let command: Vec<&str> =
+        ["ACL", "SETUSER", "redsync", "on", ">secret"].into_iter().chain(rules).collect();
+    assert_eq!(server.command(&command).error(), None);
+    server
 }
 
 fn is_before_7(server: &RedisServer) -> bool {

@@ -102,6 +102,26 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings() {
+    let sentinels = Sentinels::start();
+    let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
+    let guard = settled(&url, old).await.mutex("name").renew(false).lock().await.unwrap();
+    forbid_demotion(old);
+    if old.command(&["CLIENT", "PAUSE", "60000", "WRITE"]).error().is_some() {
+        return; // Redis 6.0 cannot pause only writes.
+    }
+    sentinels.await_new_primary(sentinels.failover());
+
+    // The first extensions may still go to the paused server.
+    let mut said = String::new();
+    while guard.is_valid() && !said.contains("CLIENT PAUSE") {
+        said = guard.extend().await.unwrap_err().to_string();
+    }
+
+    assert!(said.contains("CLIENT PAUSE") && said.contains("min-replicas-to-write 1"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_holder_that_has_seen_another_library_s_lease_does_not_put_its_own_back() {
     let sentinels = chart();
     let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, assert_contains};
 use redsync::{Error, Redsync, Remedy};
-use redsync_testkit::{Cluster, Front, Quirk, RedisServer};
+use redsync_testkit::{Cluster, Front, Provider, Quirk, RedisServer, servers};
 use tokio::time::timeout;
 
 /// Short, because a new server pauses for this time.
@@ -76,5 +76,56 @@ async fn members_without_myid_have_the_same_markers_and_those_without_info_are_r
     withdraw("-info");
     for name in ["a", "b", "c"] {
         assert_names_the_way_out(&lock(&url, name).await.unwrap_err(), "+info", Remedy::Access);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_guard_refuses_a_proxy_with_several_shards_and_accepts_one_with_one() {
+    for quirks in [Provider::Twemproxy.quirks(), Provider::Predixy.quirks(), Vec::new()] {
+        let shards = servers(2);
+        let front = Front::before_shards(&shards, &quirks);
+        let error = lock(&format!("{}?failover=1s", front.url()), "name").await.unwrap_err();
+        assert_names_the_way_out(&error, "several shards", Remedy::Node);
+        lock(&format!("{}?failover=off", front.url()), "name").await.unwrap();
+
+        let front = Front::before(&shards[0], &quirks);
+        lock(&format!("{}?failover=0s", front.url()), "name").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_takes_writes_grants_nothing_until_it_is_promoted() {
+    let primary = RedisServer::start();
+    let replica = RedisServer::builder().config("replica-read-only", "no").replica_of(&primary).start();
+    let connect = async |url: String| Redsync::connect([url]).await.unwrap();
+    let (redsync, idle) = (connect(replica.url()).await, connect(replica.url()).await);
+    let patient = |redsync: &Redsync| redsync.mutex("name").expiry(60 * EXPIRY);
+
+    let errors = [
+        patient(&redsync).try_lock().await.unwrap_err(),
+        patient(&redsync).fenced().try_lock().await.unwrap_err(),
+        redsync.rw_mutex("name").read().try_lock().await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_contains(&error.to_string(), &["a replica that takes writes", "?failover=off"]);
+    }
+    assert!(patient(&redsync).wait(EXPIRY / 4).lock().await.is_err());
+    assert_eq!(replica.keys(), Vec::<String>::new());
+    lock(&format!("{}?failover=off", replica.url()), "name").await.unwrap();
+
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    assert!(patient(&idle).try_lock().await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_that_may_grant_a_lock_twice_are_warned_of() {
+    let server = RedisServer::start();
+    for (quirk, risk) in [
+        (Quirk::InfoShows("role", "active-replica"), "no independent nodes"),
+        (Quirk::InfoAdds("garnet_version:1.0.80"), "--lua-transaction-mode"),
+    ] {
+        let front = Front::before(&server, &[quirk]);
+        let warnings = Redsync::connect([front.url()]).await.unwrap().health_warnings().await.unwrap();
+        assert_contains(&warnings[0].to_string(), &[risk]);
     }
 }

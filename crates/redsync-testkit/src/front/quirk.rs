@@ -11,6 +11,8 @@ use crate::resp::Frame;
 pub enum Quirk {
     /// Answers a command with this error, which begins with its code. Scripts can still call the command.
     Refuses(&'static str, &'static str),
+    /// Answers a command with this text.
+    Answers(&'static str, &'static str),
     /// Closes the connection at this command.
     ClosesAt(&'static str),
     /// INFO lacks this field, in scripts too.
@@ -19,6 +21,10 @@ pub enum Quirk {
     InfoWithoutSection(&'static str),
     /// INFO shows another value in this field, in scripts too.
     InfoShows(&'static str, &'static str),
+    /// INFO ends with this further line, such as `garnet_version:1.0`. Scripts do not see it.
+    InfoAdds(&'static str),
+    /// The second field of `TIME` is the whole time in microseconds. Scripts see the true fields.
+    WholeTimeInMicros,
     /// INFO shows the seconds since 1970 as `uptime_in_seconds`. Scripts see the true uptime.
     TimeOfDayAsUptime,
     /// Scripts may not call this command.
@@ -75,10 +81,17 @@ impl Quirk {
     pub(super) fn change(self, command: &[Vec<u8>], reply: Frame) -> Frame {
         let has = |option: &[u8]| command.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
         match self {
+            Self::Answers(name, text) if is(command, name) => Frame::bulk(text.as_bytes()),
             _ if reply.is_error() => reply,
             Self::SetNxGetAnswersNil if is(command, "SET") && has(b"NX") && has(b"GET") => Frame::line("$-1"),
             Self::PublishCountsZero if is(command, "PUBLISH") => Frame::line(":0"),
+            Self::WholeTimeInMicros if is(command, "TIME") => {
+                let [seconds, micros] = [0, 1].map(|at| String::from_utf8_lossy(&reply.elements[at].text));
+                let fields = [seconds.to_string(), format!("{seconds}{micros:0>6}")];
+                Frame::array(fields.map(|field| Frame::bulk(field.as_bytes())).into())
+            }
             _ if !is(command, "INFO") => reply,
+            Self::InfoAdds(line) => Frame::bulk(&[&reply.text, line.as_bytes(), b"\r\n"].concat()),
             Self::InfoWithout(field) => with_field(&reply, field, None),
             Self::InfoShows(field, value) => with_field(&reply, field, Some(value)),
             Self::TimeOfDayAsUptime => {

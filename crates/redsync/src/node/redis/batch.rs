@@ -35,14 +35,14 @@ impl RedisNode {
     }
 
     /// Returns the open connection, if a request with `effect` may be written to it directly. That is not so in a
-    /// cluster or behind a proxy, where each request belongs to a shard. Nor is it for a grant on a server that may
-    /// fail over, because a check of the epoch must follow.
+    /// cluster or behind a proxy, where each request belongs to a shard. Nor is it for a grant that needs
+    /// a check, such as that of the epoch.
     pub(crate) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
         let Server::Link(link) = &self.server else { return None };
         Some((
             link,
             link.live().filter(|live| {
-                live.capabilities.has_all_keys() && (effect == Effect::None || live.epoch.is_none())
+                live.capabilities.has_all_keys() && (effect == Effect::None || !live.checks_grants())
             })?,
         ))
     }

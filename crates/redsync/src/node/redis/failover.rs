@@ -103,14 +103,19 @@ impl RedisNode {
         if let Some(status) = &status {
             self.takeovers.lock().record(&status.predecessor, claim, sent, Progress::Arrived);
         }
-        let rivals = epoch.rivals_for(status.and_then(|status| status.rivals));
+        let rivals = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals));
         let message = format!(
             "it took over from another server, which may still grant this lock for {}",
             in_words(rivals)
         );
         let fault = NodeFault::refused(FAILOVER, message).perhaps_applied().with_rivals_for(rivals);
         // Half of the expiry is available; see `doctor::failover_time`.
-        with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.observed().unseen + rivals)))
+        let fault =
+            with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.observed().unseen + rivals)));
+        match status.is_some_and(|status| status.is_silent) && self.sentinel_link().is_some() {
+            true => fault.followed_by(PERHAPS_PAUSED),
+            false => fault,
+        }
     }
 
     /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it from now on.
@@ -207,7 +212,7 @@ impl RedisNode {
     /// Extends the lease on a former primary, and finds out whether that server still grants leases.
     async fn query_predecessor(&self, predecessor: Arc<Predecessor>, claim: &Claim) -> PredecessorStatus {
         predecessor.observe(FormerPrimary::record_successor);
-        let mut lease = ProbedLease::Unknown;
+        let (mut lease, mut is_silent) = (ProbedLease::Unknown, false);
         // If it is known to be a replica, it grants nothing, and need not be queried.
         if let Some(address) =
             self.address_of(&predecessor).filter(|_| predecessor.observed().demoted.is_none())
@@ -218,8 +223,13 @@ impl RedisNode {
             // request time-out.
             let limit =
                 (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1));
-            let probe = timeout(limit, probing).await.ok().flatten();
-            match probe.filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run)) {
+            let probe = timeout(limit, probing).await;
+            is_silent = probe.is_err();
+            match probe
+                .ok()
+                .flatten()
+                .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run))
+            {
                 Some(probe) if probe.field("role") == Some("slave") => {
                     predecessor.observe(FormerPrimary::record_demotion);
                 }
@@ -235,7 +245,7 @@ impl RedisNode {
             }
         }
         let rivals = predecessor.observed().rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
-        PredecessorStatus { predecessor, rivals, lease }
+        PredecessorStatus { predecessor, rivals, lease, is_silent }
     }
 
     /// Returns how to reach a former primary. `None` if its address has moved to its successor.
@@ -252,7 +262,7 @@ impl RedisNode {
         Some(&self.sentinel_link()?.shared.dialler.address)
     }
 
-    fn sentinel_link(&self) -> Option<&Link> {
+    pub(super) fn sentinel_link(&self) -> Option<&Link> {
         let Server::Link(link) = &self.server else { return None };
         matches!(link.shared.dialler.address.target, Target::SentinelPrimary(_)).then_some(link)
     }
@@ -316,6 +326,7 @@ struct PredecessorStatus {
     /// For how much longer it may grant the lock. `None` if that is unknown.
     rivals: Option<Duration>,
     lease: ProbedLease,
+    is_silent: bool,
 }
 
 /// A server's INFO, and the result of extending one lease on it.
@@ -358,6 +369,9 @@ fn text_of(value: Value) -> Option<String> {
     let Value::Text(text) = value else { return None };
     Some(String::from_utf8_lossy(&text).into_owned())
 }
+
+const PERHAPS_PAUSED: &str = "; the former primary does not answer: if CLIENT PAUSE is the cause, as in the pre-stop \
+                              hook of Bitnami's chart, set min-replicas-to-write 1 and min-replicas-max-lag 1";
 
 const FAILOVER: &str = "FAILOVER";
 const NO_REPLICAS: &str = "NOREPLICAS";

@@ -92,7 +92,8 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
     says_unsupported(&format!("{} {said}", error.code())).then(|| {
         let (code, said) = (error.code(), clean(&account.redact(said), QUOTED));
         let message = format!(
-            "it runs no scripts, which locks need; load its Lua module, or turn Lua on ({code} {said})"
+            "it runs no scripts, which locks need; load its Lua module, or start Garnet with both --lua \
+             and --lua-transaction-mode ({code} {said})"
         );
         NodeFault::unreachable(message).with_remedy(Remedy::Node)
     })

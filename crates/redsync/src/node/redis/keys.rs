@@ -3,7 +3,7 @@
 //! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]). So no lock's name is
 //! the key of another lock's queue or counter.
 
-use super::servers::slots::tag_of;
+use super::servers::slots::{hashed, tag_of};
 use crate::node::ClientId;
 use crate::protocol::LockName;
 
@@ -20,6 +20,11 @@ pub(crate) type Key<'a> = [&'a str; 3];
 impl<'a> Keys<'a> {
     pub(crate) fn of(name: &'a LockName) -> Self {
         Self { name: name.as_str(), is_tagged: name.has_hash_tag() }
+    }
+
+    /// The keys of the lock whose lease has this key.
+    pub(crate) fn of_lease(name: &'a str) -> Self {
+        Self { name, is_tagged: hashed(name.as_bytes()).len() < name.len() }
     }
 
     /// The lease. Its key is the lock's name.

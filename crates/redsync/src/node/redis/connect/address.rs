@@ -36,8 +36,16 @@ pub(crate) struct Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failover {
     Never,
+    /// The URL says `failover=off`: the user accepts whichever server takes writes.
+    Off,
     /// A former primary that is cut off may go on granting for this long. `None`: for as long as its configuration says.
     Possible(Option<Duration>),
+}
+
+impl Failover {
+    pub(crate) const fn is_possible(self) -> bool {
+        matches!(self, Self::Possible(_))
+    }
 }
 
 /// Where to find the server.
@@ -119,7 +127,7 @@ impl Members {
     }
 
     pub(crate) const fn may_fail_over(&self) -> bool {
-        !matches!(self.failover, Failover::Never)
+        self.failover.is_possible()
     }
 }
 
@@ -165,7 +173,7 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
         (Some("off"), _) if replicas > 0 => {
             return Err("replicas=N is for failovers, so failover=off has no use");
         }
-        (Some("off"), _) => Failover::Never,
+        (Some("off"), _) => Failover::Off,
         (None | Some("on"), _) => Failover::Possible(None),
         (_, Some(seconds)) => Failover::Possible(Some(Duration::from_secs(seconds))),
         _ => {

@@ -5,8 +5,8 @@
 //! Any other server gets `SET NX PX`, one script per lock, and pushes that the waiter confirms.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::value_of;
@@ -24,6 +24,10 @@ pub(crate) struct Capabilities {
     pub(crate) has_pushes: bool,
     /// True if the server does not know SCRIPT. The client then sends each script's source.
     pub(crate) needs_sources: bool,
+    /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
+    pub(crate) has_lax_scripts: bool,
+    /// True if the server was a replica when the client last read its role, unless the URL has `failover=off`.
+    pub(crate) was_replica: AtomicBool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
     /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6 refuses it. miniredis
@@ -56,6 +60,8 @@ impl Capabilities {
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),
             needs_sources: false,
+            has_lax_scripts: server_info.is_some_and(|it| it.is_complete() && it.has_lax_scripts),
+            was_replica: AtomicBool::new(false),
             delete_if: server_info.filter(|_| is_genuine).and_then(|server_info| server_info.delete_if),
             set_get: Provable::open_if(is_genuine),
             unsharded: Provable::open_if(is_genuine && !says_cluster),

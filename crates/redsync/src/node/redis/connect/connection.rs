@@ -2,7 +2,7 @@
 //! starts without any of it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
 use tokio::runtime::Handle;
@@ -59,5 +59,11 @@ impl Connection {
             runtime: Handle::current(),
             _driver: driver,
         }
+    }
+
+    /// True if a request that may grant a lease needs other requests beside it; see `Link::exchange`.
+    pub(crate) fn checks_grants(&self) -> bool {
+        let Capabilities { has_lax_scripts, was_replica, .. } = &self.capabilities;
+        self.epoch.is_some() || *has_lax_scripts || was_replica.load(Ordering::Relaxed)
     }
 }

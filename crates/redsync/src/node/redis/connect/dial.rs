@@ -18,7 +18,7 @@ use crate::node::pace::Pace;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
-use crate::node::redis::connect::capabilities::{Capabilities, Proof, Provable};
+use crate::node::redis::connect::capabilities::{Capabilities, Proof};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
 use crate::node::redis::connect::credentials::Credentials;
 use crate::node::redis::connect::handshake::{Established, Handshake, HandshakeMode, RawConnection};
@@ -204,8 +204,7 @@ impl Dialler {
 
         let (gone, is_gone) = watch::channel(false);
         let RawConnection { wire, driver } = open;
-        let driver =
-            driver.with_pushes(self.on_push(Arc::clone(&capabilities.counts_receivers), gone.clone()));
+        let driver = driver.with_pushes(self.on_push(&capabilities, gone.clone()));
         let logging_in =
             log_in_again(login.clone(), self.address.label.clone(), Arc::clone(&wire), credentials);
         let driver = tokio::spawn(async move {
@@ -217,9 +216,11 @@ impl Dialler {
         let driver = ConnectionDriver(driver.abort_handle());
         let send = |command: Command| Pace::step(wire.send(&command));
         let is_cluster = capabilities.is_cluster;
+        let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
+        *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
         let epoch = match self.address.failover {
-            Failover::Never => None,
-            Failover::Possible(_) if server_info.as_ref().is_some_and(ServerInfo::is_replica) => {
+            Failover::Never | Failover::Off => None,
+            Failover::Possible(_) if is_replica => {
                 server_info
                     .iter()
                     .for_each(|server_info| self.predecessors.record_replica(server_info.run_id()));
@@ -228,7 +229,9 @@ impl Dialler {
                 ));
             }
             Failover::Possible(cut_off) => {
-                server_info.iter_mut().for_each(ServerInfo::may_fail_over);
+                if sentinels.is_some() {
+                    server_info.iter_mut().for_each(ServerInfo::warn_under_sentinel);
+                }
                 let (endpoint, predecessors) = (endpoint.clone(), Arc::clone(&self.predecessors));
                 let source = EpochSource { endpoint, predecessors, sentinels, is_cluster, cut_off };
                 Some(PrimaryEpoch::open(send, source, account).await?)
@@ -238,9 +241,11 @@ impl Dialler {
         Ok(Dialled { connection: Arc::new(connection), is_gone, server_info })
     }
 
-    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless `counts_receivers`
-    /// holds. Setting `gone` ends the connection.
-    fn on_push(&self, counts_receivers: Arc<Provable>, gone: watch::Sender<bool>) -> OnPush {
+    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the server counts
+    /// its receivers, and its scripts need no check. Setting `gone` ends the connection.
+    fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
+        let (counts_receivers, is_lax) =
+            (Arc::clone(&capabilities.counts_receivers), capabilities.has_lax_scripts);
         let pushes = Arc::clone(&self.pushes);
         Box::new(move |push| match push {
             [Value::Text(kind), Value::Text(channel), Value::Text(payload)]
@@ -249,7 +254,7 @@ impl Dialler {
                 pushes.message(
                     &String::from_utf8_lossy(channel),
                     payload,
-                    counts_receivers.get() == Proof::Holds,
+                    counts_receivers.get() == Proof::Holds && !is_lax,
                 );
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.

@@ -5,7 +5,7 @@
 //! unanswered, or if its server refuses to write and may have been demoted. This module never sends a request twice.
 //!
 //! If the server may fail over, each request that may grant or extend a lease is followed by a check of the primary's
-//! epoch; see `servers::epoch`.
+//! epoch; see `servers::epoch`. `lax_servers` has two more checks of such requests.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -268,7 +268,7 @@ impl Link {
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match self.live() {
-            Some(live) if live.epoch.is_none() || command.effect() == Effect::None => {
+            Some(live) if command.effect() == Effect::None || !live.checks_grants() => {
                 Executing::Link(Exchange::begin(&self.shared, live, command))
             }
             _ => Executing::Boxed(Box::pin(async move {
@@ -280,14 +280,17 @@ impl Link {
     /// As [`execute`](Self::execute), but returns an error reply as a value, not as a fault.
     pub(crate) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
         let mut live = self.connection().await?;
-        let has_effect = command.effect() != Effect::None;
-        if has_effect && let Some(refusal) = self.refresh_epoch(&mut live).await? {
+        if command.effect() == Effect::None {
+            return Exchange::begin(&self.shared, live, command).await;
+        }
+        if let Some(refusal) = self.refresh_epoch(&mut live).await? {
             return Ok(refusal);
         }
-        let request = || Exchange::begin(&self.shared, Arc::clone(&live), command);
+        self.refuse_replica(&live).await?;
+        let request = || self.exchange_if_writable(&live, command);
         match &live.epoch {
-            Some(epoch) if has_effect => self.exchange_with_epoch(&live, epoch, request).await,
-            _ => request().await,
+            Some(epoch) => self.exchange_with_epoch(&live, epoch, request).await,
+            None => request().await,
         }
     }
 
@@ -462,7 +465,7 @@ impl Link {
 
     /// True if the server may fail over.
     pub(crate) fn may_fail_over(&self) -> bool {
-        self.shared.dialler.address.failover != Failover::Never
+        self.shared.dialler.address.failover.is_possible()
     }
 
     /// Returns how long the present server has certainly remembered every lease. `None` if that takes a round trip.
@@ -630,7 +633,7 @@ impl Shared {
 
     /// Gives up the connection to a server that refused to write. It may have been demoted, and its
     /// connections can stay open although its name, or a proxy's address, leads to a new primary.
-    fn refused_to_write(&self, live: &Arc<Connection>) {
+    pub(super) fn refused_to_write(&self, live: &Arc<Connection>) {
         let age = live.since.elapsed();
         let demotions = match age >= DEMOTED_BACKOFF_RESET {
             true => 0,

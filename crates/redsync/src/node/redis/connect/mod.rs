@@ -11,6 +11,7 @@ pub(crate) mod dial;
 pub(crate) mod endpoint;
 pub(crate) mod exchange;
 pub(crate) mod handshake;
+mod lax_servers;
 pub(crate) mod link;
 pub(crate) mod lookups;
 #[cfg(feature = "tls")]

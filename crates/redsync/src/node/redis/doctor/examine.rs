@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::client::{Command, Reply};
+use crate::node::redis::connect::address::Failover;
 use crate::node::redis::connect::dial::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::connect::link::SUBSCRIBED;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::faults::is_denied;
-use crate::node::redis::keys::Keys;
+use crate::node::redis::keys::{self, Keys};
 use crate::node::redis::permissions::Permission;
 use crate::node::redis::servers::cluster::Cluster;
+use crate::node::redis::servers::flaws::{self, Flaw};
 use crate::node::redis::servers::info;
 use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
@@ -79,20 +81,20 @@ impl RedisNode {
             read_report(|command| self.execute(command)).await?;
         let mut findings = Vec::new();
         let mut withheld_for = None;
-        if let Some(wrong) = self.wrong_role(&info).await? {
+        if let Some(wrong) = self.wrong_role(&name, &info).await? {
             // The operator has to name another server, so other findings do not matter.
             findings.push(wrong);
         } else {
-            let obstacle = self.obstacle(&name).await?;
-            // A refusal may have ended the connection, and the server's capabilities are unknown then.
-            let cautious = self.proxy_note(&name, &info).filter(|_| obstacle.is_none());
+            // First, because a refusal may end the connection, and the server's capabilities are unknown then.
+            let cautious = self.proxy_note(&name, &info);
+            let obstacle = self.obstacle(&name, &info).await?;
             findings.extend([obstacle, slowness(round_trip, expiry), cautious].into_iter().flatten());
             if !self.may_fail_over() {
                 findings.extend(unguarded_failover(&info));
             }
             match &self.server {
                 Server::Cluster(cluster) => findings.extend(primaries(cluster).await?),
-                _ => findings.extend(lock_loss_risks(&info, &replicas_needed)),
+                _ => findings.extend(lock_loss_risks(&info, &replicas_needed, self.is_under_sentinel())),
             }
             if let Server::Link(link) = &self.server {
                 let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
@@ -151,9 +153,10 @@ impl RedisNode {
     }
 
     /// Finds a replica, or a member of a cluster that shares the locks with others.
-    async fn wrong_role(&self, info: &str) -> Result<Option<Finding>, NodeFault> {
-        if let Some((message, fix)) = info::replica(info) {
-            return Ok(Some(Finding::new(Severity::Error, "replica", message).with_fix(fix)));
+    async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
+        let is_off = matches!(&self.server, Server::Link(link) if link.shared.dialler.address.failover == Failover::Off);
+        if let Some(replica) = flaws::replica(info).filter(|_| !is_off || info::is_read_only(info)) {
+            return Ok(Some(finding(Severity::Error, replica)));
         }
         let is_cluster = info::field(info, "cluster_enabled") == Some("1")
             || matches!(&self.server, Server::Link(link) if link.capabilities(|capabilities| capabilities.is_cluster) == Some(true));
@@ -165,15 +168,30 @@ impl RedisNode {
             && info::field(&cluster, "cluster_slots_ok") == Some("16384");
         // A provider's proxy says that it is a cluster, and serves all slots.
         let is_silent = info::field(&cluster, "cluster_size").is_none();
-        Ok((!has_all_slots && !is_silent).then(|| {
-            let message = "it is a member of a cluster, and keeps only some of the locks";
-            let finding = Finding::new(Severity::Error, "cluster_member", message);
-            finding.with_fix(faults::AS_CLUSTER).with_remedy(Remedy::Node)
-        }))
+        if has_all_slots || is_silent || self.serves_any_key(name).await {
+            return Ok(None);
+        }
+        let message = "it is a member of a cluster, and keeps only some of the locks";
+        let finding = Finding::new(Severity::Error, "cluster_member", message);
+        Ok(Some(finding.with_fix(faults::AS_CLUSTER).with_remedy(Remedy::Node)))
+    }
+
+    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one member does.
+    async fn serves_any_key(&self, name: &LockName) -> bool {
+        for key in keys::spread(name, 16) {
+            if self.execute(Command::new("GET").arg(key)).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn is_under_sentinel(&self) -> bool {
+        self.may_fail_over() && self.sentinel_link().is_some()
     }
 
     /// Finds what keeps the server from granting, releasing or handing over locks.
-    async fn obstacle(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+    async fn obstacle(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
         let write = Command::new("SET").joined(&Keys::of(name).none()).arg("").arg("XX");
         match self.execute(write).await {
             // The user's key patterns cover its real locks, and need not cover the doctor's key.
@@ -195,7 +213,7 @@ impl RedisNode {
         let commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
         if commands.is_empty() {
             return match self.failing_script(name).await? {
-                None => self.push_problem(name).await,
+                None => self.push_problem(name, info).await,
                 failing => Ok(failing),
             };
         }
@@ -237,15 +255,19 @@ impl RedisNode {
         lacks.extend((!has_pushes).then_some("RESP3"));
         let lacks =
             if lacks.is_empty() { String::new() } else { format!(" (it lacks {})", lacks.join(", ")) };
-        let unseen =
-            if info.is_empty() { ", and redsync cannot see restarts, replicas or eviction" } else { "" };
+        // A proxy shows no role. If it shows an uptime, that is one shard's.
+        let unseen = match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some()) {
+            [true, _] => "",
+            [false, true] => ", and redsync cannot see restarts or replicas",
+            [false, false] => ", and redsync cannot see restarts, replicas or eviction",
+        };
         let message =
             format!("it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}");
         Some(Finding::new(Severity::Note, "cautious", message))
     }
 
     /// Finds what keeps the server from notifying waiters.
-    async fn push_problem(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+    async fn push_problem(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
         // One for the whole process, so that a program that examines its nodes often has only one subscription.
         static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
         // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops subscribing.
@@ -254,13 +276,15 @@ impl RedisNode {
             contact = if contact.is_err() { self.push_channel(&CLIENT, name).await } else { contact };
         }
         let (contact, user) = (contact?, self.account().acl_user());
+        let (has_pushes, is_cluster) = self.capabilities(name, |it| (it.has_pushes, it.is_cluster));
+        let with_rules = |finding: Finding, verb| match channel_rules(info, is_cluster, verb) {
+            Some(rules) if has_pushes => finding.with_fix(format!("ACL SETUSER {user} {rules}")),
+            _ => finding,
+        };
         let Some((kind, channel)) = contact.split_at_checked(1) else {
             let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
             let finding = Finding::new(Severity::Note, "no_subscription", message);
-            return Ok(Some(match self.capabilities(name, |capabilities| capabilities.has_pushes) {
-                true => finding.with_fix(format!("ACL SETUSER {user} +subscribe &redsync:grants:*")),
-                false => finding,
-            }));
+            return Ok(Some(with_rules(finding, "subscribe")));
         };
         let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
         let message = "it does not notify waiters, so they get a free lock up to a third of its expiry late";
@@ -269,14 +293,22 @@ impl RedisNode {
             Ok(Reply::Int(1..)) => Ok(None),
             // Waiters poll such a server, too.
             Ok(_) if !self.capabilities(name, |capabilities| capabilities.is_genuine) => Ok(None),
-            Err(fault) if fault.code() == Some(SUBSCRIBED) => Box::pin(self.push_problem(name)).await,
-            Err(fault) if is_denied(&fault) => {
-                let fix = format!("ACL SETUSER {user} +publish &redsync:grants:*");
-                Ok(Some(finding.with_fix(fix)))
-            }
+            Err(fault) if fault.code() == Some(SUBSCRIBED) => Box::pin(self.push_problem(name, info)).await,
+            Err(fault) if is_denied(&fault) => Ok(Some(with_rules(finding, "publish"))),
             Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
             _ => Ok(Some(finding)),
         }
+    }
+}
+
+/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None` if no rule helps.
+fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
+    let is_before = |first| info::version(info, "redis_version").is_some_and(|version| version < first);
+    match is_cluster {
+        true if is_before([7, 0, 0]) => None,
+        true => Some(format!("+s{verb} &{{*}}:redsync:redsync:grants:*")),
+        false if is_before([6, 2, 0]) => Some(format!("+{verb}")),
+        false => Some(format!("+{verb} &redsync:grants:*")),
     }
 }
 
@@ -309,7 +341,7 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
     let mut findings = Vec::new();
     for (address, link) in cluster.links().await? {
         let found = match read_report(|command| link.execute(command)).await {
-            Ok(ServerReport { info, replicas_needed, .. }) => lock_loss_risks(&info, &replicas_needed),
+            Ok(ServerReport { info, replicas_needed, .. }) => lock_loss_risks(&info, &replicas_needed, false),
             Err(fault) => vec![fault.into()],
         };
         findings.extend(
@@ -322,11 +354,17 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
 }
 
 /// Finds what makes a server lose locks while it runs.
-fn lock_loss_risks(info: &str, replicas_needed: &str) -> Vec<Finding> {
-    let evicts = info::eviction(info);
-    let evicts =
-        evicts.map(|(message, fix)| Finding::new(Severity::Warning, "evicts_keys", message).with_fix(fix));
-    evicts.into_iter().chain(replicas(info, replicas_needed)).collect()
+fn lock_loss_risks(info: &str, replicas_needed: &str, is_under_sentinel: bool) -> Vec<Finding> {
+    let cut_off = flaws::cut_off(info).filter(|_| is_under_sentinel);
+    let flaws = flaws::replica(info).into_iter().chain(flaws::risks(info)).chain(cut_off);
+    // Under Sentinel, the warning replaces the note.
+    let of_replicas = replicas(info, replicas_needed).into_iter();
+    let of_replicas = of_replicas.filter(|it| !is_under_sentinel || it.kind != flaws::CUT_OFF.kind);
+    flaws.map(|flaw| finding(Severity::Warning, flaw)).chain(of_replicas).collect()
+}
+
+fn finding(severity: Severity, flaw: Flaw) -> Finding {
+    Finding::new(severity, flaw.kind, flaw.message).with_fix(flaw.fix)
 }
 
 /// Reads the reply to `TIME`.
@@ -334,7 +372,8 @@ fn micros(reply: &Reply) -> Option<i64> {
     let Reply::Array(parts) = reply else { return None };
     let [Reply::Text(seconds), Reply::Text(micros)] = parts.as_slice() else { return None };
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
-    number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)?)
+    // Envoy's second field is the whole time.
+    number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)? % 1_000_000)
 }
 
 fn half_in_micros(duration: Duration) -> i64 {
@@ -388,13 +427,19 @@ fn unguarded_failover(info: &str) -> Option<Finding> {
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
 fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
-    let (severity, message, fix) = match (info::field(info, "aof_enabled")?, fsync) {
-        ("0", _) => (
+    let is_dragonfly = info::field(info, "dragonfly_version").is_some();
+    let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
+        _ if is_dragonfly => (
+            Severity::Warning,
+            "a restart makes it forget who holds its locks (Dragonfly has no append-only file)".to_owned(),
+            "turn the restart guard on",
+        ),
+        (Some("0"), _) => (
             Severity::Warning,
             "a restart makes it forget who holds its locks (appendonly no)".to_owned(),
             "set appendonly yes and appendfsync always, or turn the restart guard on",
         ),
-        (_, "" | "always") => return None,
+        (None, _) | (_, "" | "always") => return None,
         (_, fsync) => (
             Severity::Note,
             format!("a crash of its machine makes it forget the latest locks (appendfsync {fsync})"),
@@ -426,8 +471,7 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
     let count = replicas.len();
     if needed == "0" && count > 0 {
         let message = "after a failover, it may still grant locks until it notices";
-        let fix = "set min-replicas-to-write 1 and min-replicas-max-lag 1";
-        findings.push(Finding::new(Severity::Note, "failover", message).with_fix(fix));
+        findings.push(finding(Severity::Note, Flaw { message: message.into(), ..flaws::CUT_OFF }));
     }
     if needed == "1" && count == 1 {
         let message = "after a failover, no lock can be taken until a replica follows the new primary";
@@ -482,6 +526,16 @@ mod tests {
         assert_eq!(severity(1, "everysec"), Some(Severity::Note));
         assert_eq!(severity(1, "always"), None);
         assert_eq!(severity(1, ""), None, "the setting is unknown");
+    }
+
+    #[test]
+    fn a_suggested_rule_for_channels_exists_in_the_server_s_version() {
+        let rules =
+            |version, is_cluster| channel_rules(&format!("redis_version:{version}"), is_cluster, "subscribe");
+        assert_eq!(rules("6.0.16", false).unwrap(), "+subscribe");
+        assert_eq!(rules("6.2.0", false).unwrap(), "+subscribe &redsync:grants:*");
+        assert_eq!(rules("6.2.14", true), None);
+        assert_eq!(rules("7.0.0", true).unwrap(), "+ssubscribe &{*}:redsync:redsync:grants:*");
     }
 
     #[test]

@@ -48,6 +48,7 @@ scripts! {
     SPREAD, None: "spread.lua";
     ECHO, None: "echo.lua";
     PROBE, None: "probe.lua";
+    RUN_ID, None: "run_id.lua";
 }
 
 /// The files that an include line can name.

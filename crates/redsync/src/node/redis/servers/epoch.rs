@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SystemClock};
-use crate::node::redis::client::Command;
+use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, refused};
@@ -19,6 +19,7 @@ use crate::node::redis::keys::{MARKER, marker_in_slot};
 use crate::node::redis::servers::info::earliest;
 use crate::node::redis::servers::predecessor::{Predecessor, Predecessors};
 use crate::node::redis::servers::sentinel::{LEFT_WITHIN, Sentinels};
+use crate::node::redis::servers::shards::{self, Shards};
 use crate::node::redis::servers::slots::{SlotMap, has_moved};
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
@@ -84,11 +85,39 @@ impl PrimaryEpoch {
         source: EpochSource,
         account: &Account,
     ) -> Result<Self, NodeFault> {
-        let EpochSource { endpoint, predecessors, sentinels, mut is_cluster, cut_off } = source;
         let send = |command| {
             let reply = send(command);
             async { reply.await.map_err(|broken| disconnect_before_use(&broken)) }
         };
+        if source.sentinels.is_some() || source.is_cluster {
+            return Self::locate(&send, source, account).await;
+        }
+        // Sent now, so that they cost no round trip of their own.
+        let pending: Vec<_> = shards::questions().map(send).collect();
+        let epoch = Self::locate(&send, source, account).await?;
+        let mut replies = Vec::with_capacity(pending.len());
+        for reply in pending {
+            replies.push(reply.await?);
+        }
+        match Shards::shown_by(&replies) {
+            // SAFETY RULE (protocol §10): the marker shows nothing of another shard.
+            Shards::Several => {
+                Err(unguarded("this is a proxy with several shards, of which the guard sees only one", None))
+            }
+            Shards::Unsettled if epoch.key == MARKER => Err(replies
+                .into_iter()
+                .find_map(|reply| Reply::read(reply, account).err())
+                .unwrap_or_else(|| NodeFault::unreachable("another server has just taken over its address"))),
+            _ => Ok(epoch),
+        }
+    }
+
+    async fn locate<F: Future<Output = Result<Value, NodeFault>>>(
+        send: impl Fn(Command) -> F,
+        source: EpochSource,
+        account: &Account,
+    ) -> Result<Self, NodeFault> {
+        let EpochSource { endpoint, predecessors, sentinels, mut is_cluster, cut_off } = source;
         let sentinels = sentinels.map(Arc::new);
         let mut epoch =
             Self { sentinels, ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors) };

@@ -1,4 +1,4 @@
-//! Parses `INFO`: the server's identity, its uptime, and the settings that make it unfit for locks.
+//! Parses `INFO`: the server's identity, its uptime and its version.
 //!
 //! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts and promotions, after
 //! which the server may have forgotten leases.
@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::redis::client::Command;
+use crate::node::redis::servers::flaws;
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::ServerRun;
-use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
 /// A server's INFO at one moment. Providers and compatible servers leave out any of it.
@@ -25,6 +25,8 @@ pub(crate) struct ServerInfo {
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
     pub(crate) delete_if: Option<DeleteIf>,
+    /// True if its version runs scripts without checking `min-replicas-to-write`.
+    pub(crate) has_lax_scripts: bool,
     /// True if the server was a replica before, or if it is a primary that restarted with its data. INFO does
     /// not tell the two apart. A replica may lack leases that its former primary granted.
     has_former_history: bool,
@@ -33,9 +35,7 @@ pub(crate) struct ServerInfo {
     started: Option<Instant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
     took_over: Option<Instant>,
-    has_replicas: bool,
-    /// True if the server refuses to write once its replicas are out of reach.
-    stops_when_cut_off: bool,
+    grants_when_cut_off: bool,
     pub(crate) health_warnings: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ impl ServerInfo {
     /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None` if the
     /// server has refused them all.
     pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
-        let [server, replication, memory] = answers;
+        let [server, replication, _memory] = answers;
         if answers.iter().all(String::is_empty) {
             return None;
         }
@@ -65,6 +65,8 @@ impl ServerInfo {
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
             delete_if: DeleteIf::of(server),
+            has_lax_scripts: version(server, "redis_version")
+                .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its start and
             // the time in whole seconds, so its uptime may be up to one second too long.
@@ -73,10 +75,8 @@ impl ServerInfo {
                     .unwrap_or_else(|| earliest(now))
             }),
             took_over: None,
-            has_replicas: field(replication, "connected_slaves").is_some_and(|number| number != "0"),
-            // The server shows this field if min-replicas-to-write is set.
-            stops_when_cut_off: field(replication, "min_slaves_good_slaves").is_some(),
-            health_warnings: health_warnings(replication, memory),
+            grants_when_cut_off: flaws::cut_off(replication).is_some(),
+            health_warnings: health_warnings(&answers.join("\n")),
         })
     }
 
@@ -136,11 +136,10 @@ impl ServerInfo {
         self.is_replica
     }
 
-    /// Adds the warning that matters only if the server may fail over.
-    pub(crate) fn may_fail_over(&mut self) {
-        if self.has_replicas && !self.stops_when_cut_off {
-            self.health_warnings.push(CUT_OFF.to_owned());
-        }
+    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off by itself,
+    /// and a provider's settings are not the user's to change.
+    pub(crate) fn warn_under_sentinel(&mut self) {
+        self.health_warnings.extend(self.grants_when_cut_off.then(|| flaws::CUT_OFF.in_words()));
     }
 
     /// Adds the warning that the client has not checked the server's certificate.
@@ -160,22 +159,15 @@ pub(crate) enum DeleteIf {
 
 impl DeleteIf {
     fn of(server: &str) -> Option<Self> {
-        let version = |name| {
-            let mut numbers = field(server, name)?.split('.').map(|number| number.parse::<u32>().ok());
-            Some((numbers.next()??, numbers.next()??))
-        };
-        match version("valkey_version") {
-            Some(valkey) => (valkey >= (9, 0)).then_some(Self::Delifeq),
-            None => (version("redis_version")? >= (8, 4)).then_some(Self::Delex),
+        match version(server, "valkey_version") {
+            Some(valkey) => (valkey >= [9, 0, 0]).then_some(Self::Delifeq),
+            None => (version(server, "redis_version")? >= [8, 4, 0]).then_some(Self::Delex),
         }
     }
 }
 
 const UNVERIFIED: &str = "with tls=insecure, an attacker on the way can pretend to be this server and grant locks; name its certificate \
                           instead: ca=FILE";
-
-const CUT_OFF: &str = "if it is cut off and replaced, it goes on granting locks; set min-replicas-to-write 1 and \
-                       min-replicas-max-lag 1";
 
 /// The history of a node's server.
 #[derive(Debug, Default)]
@@ -263,31 +255,19 @@ pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
 /// How many characters of a server's text a warning quotes.
 pub(crate) const SHOWN: usize = 100;
 
-fn health_warnings(replication: &str, memory: &str) -> Vec<String> {
-    let flaws = replica(replication).into_iter().chain(eviction(memory));
-    flaws.map(|(what, fix)| format!("{what}; {fix}")).collect()
+/// Returns the version in the field `name` of an answer to INFO.
+pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
+    let mut numbers = field(info, name)?.split('.').map(|number| number.parse().ok());
+    Some([numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)])
 }
 
-/// If the server is a replica, returns what that means, and what to do.
-pub(crate) fn replica(replication: &str) -> Option<(String, &'static str)> {
-    if field(replication, "role") != Some("slave") {
-        return None;
-    }
-    let primary = clean(field(replication, "master_host").unwrap_or("another server"), SHOWN);
-    let port = field(replication, "master_port").map(|port| format!(":{}", clean(port, SHOWN)));
-    let port = port.unwrap_or_default();
-    let what = format!("it is a replica of {primary}{port}, and grants no locks");
-    Some((what, "name an independent server instead"))
+/// True if a replica refuses writes, by its answer to INFO.
+pub(crate) fn is_read_only(replication: &str) -> bool {
+    field(replication, "slave_read_only") == Some("1")
 }
 
-/// If the server may evict keys, returns what that means, and what to do.
-pub(crate) fn eviction(memory: &str) -> Option<(String, &'static str)> {
-    // A provider that hides the limit has one.
-    let is_limited = field(memory, "maxmemory") != Some("0");
-    let policy = field(memory, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
-    let policy = clean(policy, SHOWN);
-    let what = format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
-    Some((what, "set noeviction"))
+fn health_warnings(info: &str) -> Vec<String> {
+    flaws::replica(info).into_iter().chain(flaws::risks(info)).map(|flaw| flaw.in_words()).collect()
 }
 
 #[cfg(test)]
@@ -408,9 +388,8 @@ mod tests {
 
     #[test]
     fn a_memory_limit_is_a_health_warning_only_with_eviction() {
-        let memory = |limit, policy| {
-            health_warnings("", &format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"))
-        };
+        let memory =
+            |limit, policy| health_warnings(&format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"));
         assert_eq!(memory("0", "allkeys-lru").len(), 0);
         assert_eq!(memory("1000", "noeviction").len(), 0);
         assert_eq!(

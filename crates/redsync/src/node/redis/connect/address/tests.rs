@@ -47,7 +47,7 @@ fn each_part_of_a_url_reaches_the_client() {
         ("rediss://h?tls=insecure", "6379)) true false"),
         ("redis+unix:///a%20b?db=2&failover=3s", "/a b None None None db2 resp2=false Possible(Some(3s))"),
         ("redis+cluster://a,b:1?replicas=2", r#"6379)) false true,Some(("b", 1))"#),
-        ("redis+cluster://a?failover=off", "Never"),
+        ("redis+cluster://a?failover=off", "Off"),
         ("redis+sentinel://a/7", r#"26379)) false true 7 None None None db0 resp2=false None None None db0"#),
         ("redis+sentinel://a/m", "Possible(None)"),
         ("redis+sentinel://:p@a/m?sentinel_password=a#b@c", r#"m None Some("a#b@c")"#),
