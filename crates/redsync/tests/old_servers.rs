@@ -72,12 +72,14 @@ async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
-    let server = RedisServer::start();
+    let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+    let _replica = RedisServer::builder().replica_of(&server).start();
+    wait_until("it takes writes", 2 * DEADLINE, || server.command(&["DEL", "name"]).error().is_none());
     let mutex = || over([server.url()]).mutex("name").expiry(LONG);
     let (held, waiter) = (mutex().lock().await.unwrap(), mutex());
     let mut waiting = tokio::spawn(async move { waiter.lock().await });
     wait_until("the waiter is in the queue", DEADLINE, || server.waiting("name") == 1);
-    server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    server.command(&["CONFIG", "SET", "min-replicas-to-write", "2"]);
 
     // An old server runs the release, and pushes the grant.
     _ = held.unlock().await;

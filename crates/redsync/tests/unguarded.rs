@@ -81,7 +81,9 @@ async fn members_without_myid_have_the_same_markers_and_those_without_info_are_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guard_refuses_a_proxy_with_several_shards_and_accepts_one_with_one() {
-    for quirks in [Provider::Twemproxy.quirks(), Provider::Predixy.quirks(), Vec::new()] {
+    for quirks in
+        [Provider::Twemproxy, Provider::Envoy, Provider::Predixy, Provider::Redis].map(Provider::quirks)
+    {
         let shards = servers(2);
         let front = Front::before_shards(&shards, &quirks);
         let error = lock(&format!("{}?failover=1s", front.url()), "name").await.unwrap_err();

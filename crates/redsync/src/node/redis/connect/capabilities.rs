@@ -26,6 +26,9 @@ pub(crate) struct Capabilities {
     pub(crate) needs_sources: bool,
     /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
     pub(crate) has_lax_scripts: bool,
+    /// True if that option is also set. Batches and pushes then grant nothing, because no check follows them.
+    /// If it is set later, the first refusal replaces the connection.
+    pub(crate) checks_each_grant: bool,
     /// True if the server was a replica when the client last read its role, unless the URL has `failover=off`.
     pub(crate) was_replica: AtomicBool,
     /// The server's own command to delete a key that has a certain value, if it has one.
@@ -54,13 +57,15 @@ impl Capabilities {
         if says_cluster {
             counts_receivers.settle(true);
         }
+        let lax = server_info.filter(|it| it.is_complete() && it.has_lax_scripts);
         Self {
             counts_receivers,
             is_genuine,
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),
             needs_sources: false,
-            has_lax_scripts: server_info.is_some_and(|it| it.is_complete() && it.has_lax_scripts),
+            has_lax_scripts: lax.is_some(),
+            checks_each_grant: lax.is_some_and(|it| it.needs_replicas),
             was_replica: AtomicBool::new(false),
             delete_if: server_info.filter(|_| is_genuine).and_then(|server_info| server_info.delete_if),
             set_get: Provable::open_if(is_genuine),

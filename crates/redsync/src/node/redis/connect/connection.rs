@@ -61,9 +61,9 @@ impl Connection {
         }
     }
 
-    /// True if a request that may grant a lease needs other requests beside it; see `Link::exchange`.
+    /// True if every request that may grant a lease needs other requests beside it; see `Link::exchange`.
     pub(crate) fn checks_grants(&self) -> bool {
-        let Capabilities { has_lax_scripts, was_replica, .. } = &self.capabilities;
-        self.epoch.is_some() || *has_lax_scripts || was_replica.load(Ordering::Relaxed)
+        let Capabilities { checks_each_grant, was_replica, .. } = &self.capabilities;
+        self.epoch.is_some() || *checks_each_grant || was_replica.load(Ordering::Relaxed)
     }
 }

@@ -215,7 +215,7 @@ impl Dialler {
         });
         let driver = ConnectionDriver(driver.abort_handle());
         let send = |command: Command| Pace::step(wire.send(&command));
-        let is_cluster = capabilities.is_cluster;
+        let Capabilities { is_cluster, is_genuine, .. } = capabilities;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
         *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
         let epoch = match self.address.failover {
@@ -233,7 +233,8 @@ impl Dialler {
                     server_info.iter_mut().for_each(ServerInfo::warn_under_sentinel);
                 }
                 let (endpoint, predecessors) = (endpoint.clone(), Arc::clone(&self.predecessors));
-                let source = EpochSource { endpoint, predecessors, sentinels, is_cluster, cut_off };
+                let source =
+                    EpochSource { endpoint, predecessors, sentinels, is_cluster, is_genuine, cut_off };
                 Some(PrimaryEpoch::open(send, source, account).await?)
             }
         };
@@ -242,10 +243,10 @@ impl Dialler {
     }
 
     /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the server counts
-    /// its receivers, and its scripts need no check. Setting `gone` ends the connection.
+    /// its receivers, and its grants need no check. Setting `gone` ends the connection.
     fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
         let (counts_receivers, is_lax) =
-            (Arc::clone(&capabilities.counts_receivers), capabilities.has_lax_scripts);
+            (Arc::clone(&capabilities.counts_receivers), capabilities.checks_each_grant);
         let pushes = Arc::clone(&self.pushes);
         Box::new(move |push| match push {
             [Value::Text(kind), Value::Text(channel), Value::Text(payload)]

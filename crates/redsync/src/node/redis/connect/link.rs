@@ -267,8 +267,9 @@ impl Link {
 
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
+        let is_plain = |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
         match self.live() {
-            Some(live) if command.effect() == Effect::None || !live.checks_grants() => {
+            Some(live) if command.effect() == Effect::None || is_plain(&live) => {
                 Executing::Link(Exchange::begin(&self.shared, live, command))
             }
             _ => Executing::Boxed(Box::pin(async move {

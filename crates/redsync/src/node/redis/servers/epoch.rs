@@ -69,6 +69,8 @@ pub(crate) struct EpochSource {
     pub(crate) predecessors: Arc<Predecessors>,
     pub(crate) sentinels: Option<Sentinels>,
     pub(crate) is_cluster: bool,
+    /// False if it may be a proxy. Envoy says that it is a cluster.
+    pub(crate) is_genuine: bool,
     /// Overrides the server's configuration.
     pub(crate) cut_off: Option<Duration>,
 }
@@ -89,11 +91,11 @@ impl PrimaryEpoch {
             let reply = send(command);
             async { reply.await.map_err(|broken| disconnect_before_use(&broken)) }
         };
-        if source.sentinels.is_some() || source.is_cluster {
+        if source.sentinels.is_some() || source.is_cluster && source.is_genuine {
             return Self::locate(&send, source, account).await;
         }
         // Sent now, so that they cost no round trip of their own.
-        let pending: Vec<_> = shards::questions().map(send).collect();
+        let pending: Vec<_> = shards::questions(account).map(send).collect();
         let epoch = Self::locate(&send, source, account).await?;
         let mut replies = Vec::with_capacity(pending.len());
         for reply in pending {
@@ -104,11 +106,11 @@ impl PrimaryEpoch {
             Shards::Several => {
                 Err(unguarded("this is a proxy with several shards, of which the guard sees only one", None))
             }
-            Shards::Unsettled if epoch.key == MARKER => Err(replies
+            Shards::Unsettled => Err(replies
                 .into_iter()
                 .find_map(|reply| Reply::read(reply, account).err())
                 .unwrap_or_else(|| NodeFault::unreachable("another server has just taken over its address"))),
-            _ => Ok(epoch),
+            Shards::One => Ok(epoch),
         }
     }
 
@@ -117,7 +119,7 @@ impl PrimaryEpoch {
         source: EpochSource,
         account: &Account,
     ) -> Result<Self, NodeFault> {
-        let EpochSource { endpoint, predecessors, sentinels, mut is_cluster, cut_off } = source;
+        let EpochSource { endpoint, predecessors, sentinels, mut is_cluster, cut_off, .. } = source;
         let sentinels = sentinels.map(Arc::new);
         let mut epoch =
             Self { sentinels, ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors) };

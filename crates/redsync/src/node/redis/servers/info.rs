@@ -35,6 +35,8 @@ pub(crate) struct ServerInfo {
     started: Option<Instant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
     took_over: Option<Instant>,
+    /// True if `min-replicas-to-write` is set.
+    pub(crate) needs_replicas: bool,
     grants_when_cut_off: bool,
     pub(crate) health_warnings: Vec<String>,
 }
@@ -75,6 +77,7 @@ impl ServerInfo {
                     .unwrap_or_else(|| earliest(now))
             }),
             took_over: None,
+            needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
             grants_when_cut_off: flaws::cut_off(replication).is_some(),
             health_warnings: health_warnings(&answers.join("\n")),
         })

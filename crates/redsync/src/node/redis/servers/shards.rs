@@ -6,6 +6,7 @@
 use std::iter;
 
 use crate::node::redis::client::Command;
+use crate::node::redis::connect::account::Account;
 use crate::node::redis::keys::MARKER;
 use crate::node::redis::scripts::RUN_ID;
 use crate::node::redis::servers::slots::has_moved;
@@ -21,29 +22,46 @@ pub(crate) enum Shards {
     Unsettled,
 }
 
-/// The scripts to send, in this order. The first and the last have the marker for their key. The other keys
-/// match the ACL pattern that the manual gives for it.
-pub(crate) fn questions() -> impl Iterator<Item = Command> {
-    // Long random parts, because some proxies hash similar keys to the same shard.
-    let random = iter::repeat_with(|| MARKER.replace("marker", &format!("{:x}", rand::random::<u128>())));
-    let keys = iter::once(MARKER.to_owned()).chain(random.take(KEYS)).chain([MARKER.to_owned()]);
+/// The scripts to send, in this order. The first and the last have the marker for their key.
+///
+/// A named user gets only keys that match the manual's ACL pattern, because each refusal fills the ACL log.
+/// Otherwise every other key has no such prefix, which a proxy might take for a hash tag.
+pub(crate) fn questions(account: &Account) -> impl Iterator<Item = Command> {
+    let is_named = account.acl_user() != "default";
+    let random = (0..KEYS).map(move |number| {
+        // Long, because some proxies hash similar keys to the same shard.
+        let word = format!("{:x}", rand::random::<u128>());
+        if is_named || number % 2 == 0 { MARKER.replace("marker", &word) } else { word }
+    });
+    let keys = iter::once(MARKER.to_owned()).chain(random).chain([MARKER.to_owned()]);
     keys.map(|key| RUN_ID.by_source(&[[key.as_str(), "", ""]]))
 }
 
 impl Shards {
     pub(crate) fn shown_by(replies: &[Value]) -> Self {
-        let [Value::Text(marked), others @ .., Value::Text(again)] = replies else { return Self::Unsettled };
-        let is_failure = |reply: &&Value| !matches!(reply, Value::Text(_)) && !has_moved(reply);
-        if marked != again {
-            Self::Unsettled
-        } else if others.iter().any(|reply| matches!(reply, Value::Text(run) if run != marked)) {
-            Self::Several
-        } else {
-            // If all fail, the user may not use these keys.
-            let failures = others.iter().filter(is_failure).count();
-            if failures == 0 || failures == others.len() { Self::One } else { Self::Unsettled }
+        let [marked, others @ .., again] = replies else { return Self::Unsettled };
+        let others: Vec<_> = others.iter().filter(|reply| !is_about_the_key(reply)).collect();
+        let runs: Vec<_> = others.iter().filter_map(|reply| run_in(reply)).collect();
+        match run_in(marked) {
+            None if is_about_the_key(marked) => Self::One,
+            run if run.is_none() || run != run_in(again) => Self::Unsettled,
+            run if runs.iter().any(|other| Some(*other) != run) => Self::Several,
+            // If all fail, the server refuses such keys in words of its own.
+            _ if runs.is_empty() || runs.len() == others.len() => Self::One,
+            _ => Self::Unsettled,
         }
     }
+}
+
+fn run_in(reply: &Value) -> Option<&[u8]> {
+    let Value::Text(run) = reply else { return None };
+    Some(run)
+}
+
+/// True if the user may not use the key, or if a member of a cluster does not keep it.
+fn is_about_the_key(reply: &Value) -> bool {
+    has_moved(reply)
+        || matches!(reply, Value::Error(error) if ["NOPERM", "CLUSTERDOWN"].contains(&error.code()))
 }
 
 /// With two shards of equal weight, the chance that all of these keys are on the marker's is 2⁻³².
@@ -66,7 +84,10 @@ mod tests {
     #[test]
     fn only_another_run_id_while_the_marker_s_server_stays_shows_shards() {
         assert_eq!(["a a b a", "a ERR b a"].map(shown_by), [Shards::Several; 2]);
-        assert_eq!(["a a a a", "a NOPERM NOPERM a", "a MOVED a a"].map(shown_by), [Shards::One; 3]);
+        assert_eq!(
+            ["a a a a", "a NOPERM a a", "a ERR ERR a", "MOVED a MOVED MOVED"].map(shown_by),
+            [Shards::One; 4]
+        );
         assert_eq!(["a a b b", "a ERR a a", "BUSY a a a"].map(shown_by), [Shards::Unsettled; 3]);
     }
 }
