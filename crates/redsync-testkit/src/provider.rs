@@ -170,9 +170,8 @@ impl Provider {
             Self::Envoy => {
                 let lacks =
                     BEYOND_PROXIES.into_iter().filter(|name| !["INFO", "SCRIPT", "SCAN"].contains(name));
-                let hidden = ["Replication", "Memory", "Persistence"].map(InfoWithoutSection);
-                let others = [InfoShows("redis_mode", "cluster"), WholeTimeInMicros];
-                lacks.map(|name| Refuses(name, "unsupported command")).chain(hidden).chain(others).collect()
+                let others = [InfoOfServerOnly, InfoShows("redis_mode", "cluster"), WholeTimeInMicros];
+                lacks.map(|name| Refuses(name, "unsupported command")).chain(others).collect()
             }
             Self::EnvoyWithPassword => {
                 [vec![Refuses("HELLO", "NOAUTH Authentication required.")], Self::Envoy.quirks()].concat()

@@ -23,6 +23,8 @@ pub enum Quirk {
     InfoShows(&'static str, &'static str),
     /// INFO ends with this further line, such as `garnet_version:1.0`. Scripts do not see it.
     InfoAdds(&'static str),
+    /// INFO has only the section `Server`. Scripts see all of it.
+    InfoOfServerOnly,
     /// The second field of `TIME` is the whole time in microseconds. Scripts see the true fields.
     WholeTimeInMicros,
     /// INFO shows the seconds since 1970 as `uptime_in_seconds`. Scripts see the true uptime.
@@ -91,6 +93,11 @@ impl Quirk {
                 Frame::array(fields.map(|field| Frame::bulk(field.as_bytes())).into())
             }
             _ if !is(command, "INFO") => reply,
+            Self::InfoOfServerOnly => {
+                let info = String::from_utf8_lossy(&reply.text);
+                let server = info.split_inclusive("\r\n\r\n").find(|section| section.starts_with("# Server"));
+                Frame::bulk(server.unwrap_or_default().as_bytes())
+            }
             Self::InfoAdds(line) => Frame::bulk(&[&reply.text, line.as_bytes(), b"\r\n"].concat()),
             Self::InfoWithout(field) => with_field(&reply, field, None),
             Self::InfoShows(field, value) => with_field(&reply, field, Some(value)),
