@@ -11,24 +11,17 @@
 //! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The client is responsible
 //! for the quorum, validity, renewal and clean-up.
 
-mod connection_string;
 pub(crate) mod fault;
-mod host;
 pub(crate) mod identities;
 mod into;
 pub(crate) mod list;
 mod memory;
 mod open;
 pub(crate) mod pace;
-mod parameters;
 pub(crate) mod place;
 pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-mod scheme;
-mod secret;
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only `redacted` uses it then"))]
-mod server_url;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 pub(crate) mod url;
@@ -64,8 +57,8 @@ use crate::protocol::{LockName, ServerRun, Token};
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {
-    let is_server = |scheme: &str| scheme::Scheme::of(&scheme.to_ascii_lowercase()).is_some();
-    url::read(url).is_ok_and(|url| scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
+    let is_server = |scheme: &str| url::scheme::Scheme::of(&scheme.to_ascii_lowercase()).is_some();
+    url::read(url).is_ok_and(|url| url::scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
 }
 
 /// A node's answer to one request.

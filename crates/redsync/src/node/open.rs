@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-use super::connection_string::AS_URL;
-use super::parameters::AS_SENTINELS;
-use super::scheme::{self, Scheme};
+use super::url::connection_string::AS_URL;
+use super::url::parameters::AS_SENTINELS;
+use super::url::scheme::{self, Scheme};
 use super::{InvalidUrl, MemoryNode, Node, url};
 use crate::clock::Clock;
 use crate::sync::Mutex;

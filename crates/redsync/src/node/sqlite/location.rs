@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::node::secret::has_password;
+use crate::node::url::secret::has_password;
 use crate::node::{InvalidUrl, url};
 use crate::sys;
 

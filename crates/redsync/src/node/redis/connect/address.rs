@@ -1,5 +1,5 @@
 //! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover settings. The URL's
-//! syntax is parsed in `node::server_url`.
+//! syntax is parsed in `node::url::server`.
 
 use std::path::{Path, PathBuf};
 #[cfg(feature = "tls")]
@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::InvalidUrl;
-use crate::node::parameters::{Setting, Settings};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::endpoint::Endpoint;
@@ -16,9 +15,10 @@ use crate::node::redis::connect::pem::Pem;
 #[cfg(feature = "tls")]
 use crate::node::redis::connect::tls_settings::{TlsOptions, TlsSettings};
 use crate::node::redis::servers::sentinel::SentinelPrimary;
-use crate::node::scheme::{self, Kind, Scheme};
-use crate::node::secret::has_password;
-use crate::node::server_url::{Host, ServerUrl};
+use crate::node::url::parameters::{Setting, Settings};
+use crate::node::url::scheme::{self, Kind, Scheme};
+use crate::node::url::secret::has_password;
+use crate::node::url::server::{Host, ServerUrl};
 
 /// Where a server is, how to log in, and a label without secrets.
 #[derive(Clone)]

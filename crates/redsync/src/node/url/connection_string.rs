@@ -7,7 +7,7 @@ use super::host::is_host;
 use super::parameters::{Meaning, Setting};
 
 /// Returns the URL that a connection string stands for. The error is the reason why it is invalid, and quotes no value.
-pub(super) fn url(text: &str) -> Result<String, String> {
+pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let refuse = |reason: &str| format!("{reason}; {AS_URL}");
     let (mut hosts, mut user, mut password, mut database) = (Vec::new(), "", "", "");
     let (mut has_tls, mut parameters) = (None, Vec::new());

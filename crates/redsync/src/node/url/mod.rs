@@ -1,15 +1,23 @@
 //! Normalises node URLs as people paste them, and redacts them for messages.
 //!
 //! Redaction shows only the parts that it has recognised as harmless. Any other text could be a password.
+//! `server` parses a server's URL and refuses bad parameters, by the tables in `scheme` and `parameters`.
+
+pub(super) mod connection_string;
+mod host;
+pub(super) mod parameters;
+pub(super) mod scheme;
+pub(super) mod secret;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only `redacted` uses it then"))]
+pub(super) mod server;
 
 use std::borrow::Cow;
 use std::fmt;
 
-use super::connection_string;
-use super::host::{is_host, is_host_name};
-use super::scheme::{self, Kind, Scheme};
-use super::secret::{HIDDEN, has_password};
-use super::server_url::ServerUrl;
+use self::host::{is_host, is_host_name};
+use self::scheme::{Kind, Scheme};
+use self::secret::{HIDDEN, has_password};
+use self::server::ServerUrl;
 
 /// A node URL that cannot be used, and the reason. Shows no password.
 #[derive(Clone, Debug, PartialEq, Eq)]

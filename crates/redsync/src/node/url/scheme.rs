@@ -61,7 +61,7 @@ impl fmt::Display for Scheme {
 }
 
 /// Splits a URL after its scheme, if that is a known one.
-pub(super) fn split(url: &str) -> Option<(&str, &str)> {
+pub(in crate::node) fn split(url: &str) -> Option<(&str, &str)> {
     let (scheme, rest) = url.split_once(':')?;
     let is = |other: &&str| scheme.eq_ignore_ascii_case(other);
     // Predis writes `unix:/PATH`.
