@@ -280,7 +280,12 @@ impl<W: Clone> Timetable<W> {
 
     /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the leases: it then yields after one to
     /// two windows, unless it reaches a majority first. `None` cancels the yield. Returns the time of a newly scheduled yield.
-    pub fn has_minority(&mut self, token: &Token, window: Option<Duration>, now: Instant) -> Option<Instant> {
+    pub fn schedule_yield(
+        &mut self,
+        token: &Token,
+        window: Option<Duration>,
+        now: Instant,
+    ) -> Option<Instant> {
         let entry = self.entries.get_mut(token).filter(|entry| entry.is_waiting)?;
         let Some(window) = window else {
             entry.yields_at.take().map(|due| self.yields.remove(&due));
@@ -295,6 +300,12 @@ impl<W: Clone> Timetable<W> {
         entry.yields_at = Some(due);
         self.yields.insert(due, token.clone());
         Some(due.0)
+    }
+
+    /// Another name for [`schedule_yield`](Self::schedule_yield).
+    #[doc(hidden)]
+    pub fn has_minority(&mut self, token: &Token, window: Option<Duration>, now: Instant) -> Option<Instant> {
+        self.schedule_yield(token, window, now)
     }
 
     /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the lease again, the next window doubles.

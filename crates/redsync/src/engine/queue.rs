@@ -412,7 +412,7 @@ impl Queue {
             return changed.notify_one();
         }
         let yield_delay = state.has_minority().then(|| engine.node_clocks.yield_delay());
-        let yields_at = self.timetable.lock().has_minority(token, yield_delay, engine.clock.now());
+        let yields_at = self.timetable.lock().schedule_yield(token, yield_delay, engine.clock.now());
         yields_at.inspect(|at| self.scheduler.wake_at(*at));
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned};
 use crate::engine::ending::{Ending, Work};
-use crate::engine::rescue::Progress;
+use crate::engine::rescue::RescueReport;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
@@ -252,7 +252,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     }
 
     /// Completes when every node has answered or timed out.
-    pub(super) async fn send(&mut self, progress: Option<Progress>) {
+    pub(super) async fn send(&mut self, progress: Option<RescueReport>) {
         let state = Arc::clone(&self.state);
         match &self.hold {
             None => {
@@ -272,7 +272,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         &mut self,
         mut votes: QuorumCall<T, impl OnReply<T>>,
         fail_fast: bool,
-        mut progress: Option<Progress>,
+        mut progress: Option<RescueReport>,
     ) {
         votes.decide(fail_fast).await;
         let result = votes.result(&self.state.config.claim.name);

@@ -87,7 +87,7 @@ impl Rescues {
         };
         let number = self.state.lock().add(ended, unreported);
         exit::wait_for(Arc::<Self>::downgrade(&self));
-        let progress = Progress { rescues: self, number, is_decided: false };
+        let progress = RescueReport { rescues: self, number, is_decided: false };
         let running = token.engine.tasks.count_task();
         let rescue = async move {
             ended.inspect(|ended| residents::evict(*ended));
@@ -175,13 +175,13 @@ impl Drop for RescueScope {
 }
 
 /// Reports the progress of a rescued release to the blocked thread. Drop it when all nodes have replied.
-pub(super) struct Progress {
+pub(super) struct RescueReport {
     rescues: Arc<Rescues>,
     number: u64,
     is_decided: bool,
 }
 
-impl Progress {
+impl RescueReport {
     /// Records that the outcome is certain, and whether a majority `has_answered`.
     pub(super) fn decided(&mut self, has_answered: bool) {
         let mut state = self.rescues.state.lock();
@@ -196,7 +196,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for RescueReport {
     fn drop(&mut self) {
         self.decided(false);
         let mut state = self.rescues.state.lock();

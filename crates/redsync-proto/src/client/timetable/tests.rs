@@ -76,13 +76,13 @@ fn the_pause_after_a_failure_doubles_until_the_node_answers() {
 fn a_minority_is_yielded_after_a_window_that_doubles_if_that_was_in_vain() {
     let (mut timetable, [Asked { token, .. }]) = waiting([1]);
     for (window, in_vain) in [(10, true), (20, true), (40, false), (10, false)] {
-        let at = timetable.has_minority(&token, Some(10 * MS), START).unwrap();
+        let at = timetable.schedule_yield(&token, Some(10 * MS), START).unwrap();
         assert!((window..2 * window).contains(&at.saturating_since(START).as_millis()));
         assert!(timetable.due_yield(at - MS).is_none() && timetable.due_yield(at).is_some());
         timetable.yielded(&token, in_vain);
     }
-    timetable.has_minority(&token, Some(10 * MS), START);
-    timetable.has_minority(&token, None, START);
+    timetable.schedule_yield(&token, Some(10 * MS), START);
+    timetable.schedule_yield(&token, None, START);
     assert!(timetable.due_yield(START + REFRESH).is_none());
 }
 
@@ -97,7 +97,7 @@ fn a_corrected_ticket_changes_the_order() {
 #[test]
 fn nothing_is_due_for_a_waiter_that_has_left() {
     let (mut timetable, [Asked { token, .. }]) = waiting([1]);
-    timetable.has_minority(&token, Some(MS), START);
+    timetable.schedule_yield(&token, Some(MS), START);
     timetable.leave(&token, START);
     assert!(
         due(&mut timetable, START + REFRESH).is_empty() && timetable.due_yield(START + REFRESH).is_none()

@@ -97,9 +97,9 @@ impl Setting {
 
 /// The settings of a URL, each with the part of the URL that gave it.
 #[derive(Default)]
-pub(crate) struct Settings(BTreeMap<Setting, (&'static str, String)>);
+pub(crate) struct Parameters(BTreeMap<Setting, (&'static str, String)>);
 
-impl Settings {
+impl Parameters {
     /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave it. The error quotes no value.
     pub(crate) fn set(&mut self, setting: Setting, source: &'static str, value: &str) -> Result<(), String> {
         if value.is_empty() && setting.is_login() {

@@ -1,6 +1,6 @@
 //! Parses the URL of a Redis or Valkey server, without reading the files that it names.
 //!
-//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Settings`], which refuses
+//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Parameters`], which refuses
 //! a contradiction. Error messages never quote a value, because a password without percent-encoding may spill into any
 //! part of a URL.
 
@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use super::connection_string::AS_URL;
 use super::host::{is_host, is_host_name};
-use super::parameters::{AS_CLUSTER, AS_SENTINELS, Meaning, SWITCH, Setting, Settings, switch};
+use super::parameters::{AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, switch};
 use super::scheme::{self, Kind, Scheme};
 use super::secret::{HIDDEN, has_password};
 
@@ -22,7 +22,7 @@ pub(crate) struct ServerUrl<'a> {
     pub(crate) hosts: Vec<Host>,
     /// The path as written in the URL.
     path: &'a str,
-    pub(crate) settings: Settings,
+    pub(crate) settings: Parameters,
     /// The password as written in the URL.
     pub(crate) encoded_password: Option<&'a str>,
     /// True for `WORD@HOST`. The word counts as a password, but its author may have meant a user.
@@ -47,7 +47,7 @@ impl<'a> ServerUrl<'a> {
             return Err(SEVERAL_URLS.to_owned());
         }
         let is_safe_to_show = !(login.contains(':') && query.contains('@'));
-        let settings = Settings::default();
+        let settings = Parameters::default();
         let mut url = Self {
             scheme,
             hosts: Vec::new(),

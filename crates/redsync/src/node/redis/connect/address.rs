@@ -15,7 +15,7 @@ use crate::node::redis::connect::pem::Pem;
 #[cfg(feature = "tls")]
 use crate::node::redis::connect::tls_settings::{TlsOptions, TlsSettings};
 use crate::node::redis::servers::sentinel::SentinelPrimary;
-use crate::node::url::parameters::{Setting, Settings};
+use crate::node::url::parameters::{Parameters, Setting};
 use crate::node::url::scheme::{self, Kind, Scheme};
 use crate::node::url::secret::has_password;
 use crate::node::url::server::{Host, ServerUrl};
@@ -143,7 +143,7 @@ pub(crate) fn cluster(text: &str) -> Result<Option<Members>, InvalidUrl> {
 
 /// Returns the login that these three settings give: a user, a password and a password's file. `encoded` is the password as it stands
 /// in the URL.
-fn credentials(settings: &Settings, names: [Setting; 3], encoded: Option<&str>) -> (Login, Account) {
+fn credentials(settings: &Parameters, names: [Setting; 3], encoded: Option<&str>) -> (Login, Account) {
     let [user, password, file] = names.map(|setting| settings.value(setting));
     // Without a login, the connection would be the default user's. A user with `nopass` accepts any password.
     let needs_login = user.is_some_and(|user| user != "default") && file.is_none();

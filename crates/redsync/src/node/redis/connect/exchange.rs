@@ -43,10 +43,10 @@ pub(crate) struct Exchange<'a> {
     shared: &'a Arc<Shared>,
     live: Arc<Connection>,
     since: protocol::Instant,
-    progress: Progress,
+    stage: Stage,
 }
 
-enum Progress {
+enum Stage {
     /// Sent when the future is first polled.
     Unsent(Command),
     Sent(Pending),
@@ -55,12 +55,12 @@ enum Progress {
 
 impl<'a> Exchange<'a> {
     pub(crate) fn begin(shared: &'a Arc<Shared>, live: Arc<Connection>, command: Command) -> Self {
-        Self { shared, live, since: clock::coarse_now(), progress: Progress::Unsent(command) }
+        Self { shared, live, since: clock::coarse_now(), stage: Stage::Unsent(command) }
     }
 
     /// An exchange whose command has been sent.
     pub(crate) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
-        Self { shared, live, since: clock::coarse_now(), progress: Progress::Sent(reply) }
+        Self { shared, live, since: clock::coarse_now(), stage: Stage::Sent(reply) }
     }
 }
 
@@ -69,21 +69,21 @@ impl Future for Exchange<'_> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        if let Progress::Unsent(command) = &this.progress {
-            this.progress = Progress::Sent(this.live.wire.send(command));
+        if let Stage::Unsent(command) = &this.stage {
+            this.stage = Stage::Sent(this.live.wire.send(command));
         }
-        let Progress::Sent(reply) = &mut this.progress else {
+        let Stage::Sent(reply) = &mut this.stage else {
             unreachable!("a future is not polled any more after it has completed");
         };
         let reply = ready!(Pin::new(reply).poll(context));
-        this.progress = Progress::Answered;
+        this.stage = Stage::Answered;
         Poll::Ready(this.shared.on_reply(&this.live, this.since, reply))
     }
 }
 
 impl Drop for Exchange<'_> {
     fn drop(&mut self) {
-        if matches!(self.progress, Progress::Sent(_)) {
+        if matches!(self.stage, Stage::Sent(_)) {
             self.shared.on_timeout(&self.live, self.since);
         }
     }
