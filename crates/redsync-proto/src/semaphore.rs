@@ -1,4 +1,5 @@
-//! A semaphore's slots: how many there are, and the names of their locks.
+//! A semaphore's slots: how many there are, and the names of their locks. The library's
+//! `primitives/semaphore/acquire.rs` chooses among them.
 //!
 //! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*, records k on a majority of nodes.
 //! Its token is made from k alone, so all callers with the same k share it, and the nodes refuse a caller with another k.

@@ -315,7 +315,7 @@ async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mark_of_5d0a0db_counts_until_its_period_ends() {
+async fn a_mark_of_the_first_release_counts_until_its_period_ends() {
     let servers = servers(1);
     let redsync = connect(&servers).await;
     let job = redsync.once("report", LONG);

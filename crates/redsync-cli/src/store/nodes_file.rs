@@ -12,11 +12,13 @@ use std::path::{Path, PathBuf};
 use redsync::node::redacted;
 use redsync::redis::{Finding, Severity};
 
+use redsync_proto::words::decoded;
+
 use crate::report::Failure;
 use crate::store::node_list::{self, is_quote};
 use crate::store::origin::Origin;
 use crate::store::settings::{self, Settings};
-use crate::text::lease_text::{bare, decoded};
+use crate::text::lease_text::bare;
 use crate::text::names::for_shell;
 use crate::text::variables;
 

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use redsync::Lease;
+use redsync_proto::words::decoded;
 use serde_json::Value;
 
 use crate::report::Failure;
@@ -83,21 +84,6 @@ fn from_stdin() -> Result<String, Failure> {
         if length == 0 || !goes_on {
             return Ok(text);
         }
-    }
-}
-
-/// Decodes UTF-8, or the UTF-16 that a Windows shell writes for `>`. The text begins with ASCII, so without a byte order
-/// mark, a zero byte shows UTF-16.
-pub(crate) fn decoded(bytes: &[u8]) -> Option<String> {
-    let from_16_bits = |unit: fn([u8; 2]) -> u16| {
-        // Drops an odd last byte: the caller may have read only the first half of a line end.
-        let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => from_16_bits(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, ..] => from_16_bits(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
     }
 }
 

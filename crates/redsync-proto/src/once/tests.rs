@@ -175,7 +175,7 @@ fn the_time_left_of_a_mark_tells_when_its_run_began() {
         let left = daily().mark_expiry(hours(ago)) - hours(later);
         assert_eq!(daily().began(left), Some(hours(ago + later)), "{ago} h, read {later} h later");
     }
-    assert_eq!(daily().began(hours(48)), None, "5d0a0db writes no longer ones");
+    assert_eq!(daily().began(hours(48)), None, "no version writes a longer one");
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! Users and passwords that change while the program runs: from a file, or from a function of the program.
+//! `auth` decides when to read them again.
 
 use std::error::Error;
 use std::fmt;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use crate::node::redis::connect::account::Account;
+use crate::protocol::words::decoded;
 
 /// A user and a password for a server: what the function of [`Builder::credentials`](crate::Builder::credentials) returns.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -82,16 +84,7 @@ pub(crate) fn password_in(path: &Path) -> io::Result<String> {
 
 /// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes UTF-16.
 fn password_of(bytes: &[u8]) -> Result<String, &'static str> {
-    let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf_16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    match text.ok_or("it is no text")?.trim_start_matches('\u{feff}').trim() {
+    match decoded(bytes).ok_or("it is no text")?.trim_start_matches('\u{feff}').trim() {
         "" => Err("it is empty"),
         lines if lines.contains(['\r', '\n']) => Err("it has several lines; write only the password into it"),
         password => Ok(password.to_owned()),

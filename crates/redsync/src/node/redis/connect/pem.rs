@@ -6,6 +6,8 @@ use std::{fs, io};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
+use crate::protocol::words::decoded;
+
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Pem {
@@ -117,15 +119,8 @@ impl Pem {
         *first == tag
     }
 
-    /// Windows saves text as UTF-16, with or without a byte order mark.
     fn text(&self) -> String {
-        let pair: fn([u8; 2]) -> u16 = match self.content.as_slice() {
-            [0xff, 0xfe, ..] | [b'-', 0, ..] => u16::from_le_bytes,
-            [0xfe, 0xff, ..] | [0, b'-', ..] => u16::from_be_bytes,
-            _ => return String::from_utf8_lossy(&self.content).into_owned(),
-        };
-        let units: Vec<u16> = self.content.chunks_exact(2).map(|unit| pair([unit[0], unit[1]])).collect();
-        String::from_utf16_lossy(&units)
+        decoded(&self.content).unwrap_or_else(|| String::from_utf8_lossy(&self.content).into_owned())
     }
 }
 
