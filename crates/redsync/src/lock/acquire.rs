@@ -339,54 +339,29 @@ pub(crate) async fn wait_in_queue(
     tries: &mut u32,
 ) -> Result<Guard, Error> {
     let (engine, has_tried) = (&waiters.engine, ticket.is_some());
-    let mut is_try = !has_tried;
     let first_try = settings.options.wait.first_try(began);
-    let mut may_be_stale = is_try && engine.connect_for_try(settings, first_try).await?;
-    if is_try && engine.time_until(end) < settings.timeout() {
+    let may_be_stale = !has_tried && engine.connect_for_try(settings, first_try).await?;
+    if !has_tried && engine.time_until(end) < settings.timeout() {
         // The wait may end before a release of this client could hand the lock over.
         Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
     }
     let ticket = ticket.unwrap_or_else(|| engine.node_clocks.draw(&engine.clock, began));
-    let mut wait = QueueWait {
-        waiters,
-        settings,
-        ticket,
-        began,
-        end,
-        setbacks: Setbacks::default(),
-        has_logged_restart: false,
-        has_warned: false,
-    };
-    let mut is_ticket_new = !has_tried;
-    loop {
-        *tries = tries.saturating_add(1);
-        // Later attempts propose the current time as the fence, because a node may have lost its counter
-        // since the ticket was drawn.
-        let proposed = match std::mem::take(&mut is_ticket_new) {
-            true => wait.ticket,
-            false => engine.node_clocks.draw(&engine.clock, engine.begin_call()?).max(wait.ticket),
-        };
-        let mut attempt = Attempt::begin(
-            engine,
-            settings.config(engine.clock.wall_micros(), || proposed)?,
-            true,
-            if is_try { first_try } else { TryLimit::later(end) },
-        )?;
-        if proposed != wait.ticket {
-            attempt.state().propose(proposed);
-        }
-        let has_time = || !is_try || engine.time_until(end) > settings.timeout();
-        let skips_try =
-            has_tried || waiters.is_contended(&settings.name, || engine.clock.now()) && has_time();
-        if !skips_try {
+    let mut wait = QueueWait::new(waiters, settings, ticket, began, end);
+
+    let mut attempt;
+    if has_tried {
+        attempt = wait.begin_again(TryLimit::later(end), tries)?;
+    } else {
+        attempt = wait.begin(ticket, first_try, tries)?;
+        if wait.is_worth_a_first_try() {
             attempt.request_leases().await;
-            if std::mem::take(&mut may_be_stale) && attempt.has_reconnected().await {
-                drop(attempt);
-                Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
-                continue;
-            }
         }
-        (is_try, may_be_stale) = (false, false);
+        if may_be_stale && attempt.has_reconnected().await {
+            attempt = Box::pin(wait.repeat_first_try(attempt, tries)).await?;
+        }
+    }
+
+    loop {
         let finished = match attempt.step() {
             // Boxed, to keep the future small for callers that find the lock free.
             Step::Enter => Box::pin(wait.run(attempt)).await,
@@ -396,11 +371,13 @@ pub(crate) async fn wait_in_queue(
             Ok(guard) => return Ok(guard),
             Err(failed) => failed,
         };
-        let pause_after =
-            |setback| wait.setbacks.pause_after(setback, *tries, settings.expiry(), end, engine.clock.now());
-        let pause = setback.and_then(pause_after).ok_or(error)?;
+        let pause = setback.and_then(|setback| wait.pause_after(setback, *tries)).ok_or(error)?;
         if !pause.is_zero() {
             engine.clock.sleep_until(engine.clock.now() + pause.min(engine.time_until(end))).await;
+        }
+        attempt = wait.begin_again(TryLimit::later(end), tries)?;
+        if !has_tried && !wait.is_contended() {
+            attempt.request_leases().await;
         }
     }
 }
@@ -408,7 +385,7 @@ pub(crate) async fn wait_in_queue(
 /// The state of one caller's wait in the queue that outlives its tokens.
 struct QueueWait<'a> {
     waiters: &'a Arc<Waiters>,
-    settings: &'a Settings,
+    settings: &'a Arc<Settings>,
     ticket: Ticket,
     began: Instant,
     end: Option<Instant>,
@@ -419,7 +396,64 @@ struct QueueWait<'a> {
     has_warned: bool,
 }
 
-impl QueueWait<'_> {
+impl<'a> QueueWait<'a> {
+    fn new(
+        waiters: &'a Arc<Waiters>,
+        settings: &'a Arc<Settings>,
+        ticket: Ticket,
+        began: Instant,
+        end: Option<Instant>,
+    ) -> Self {
+        let setbacks = Setbacks::default();
+        Self { waiters, settings, ticket, began, end, setbacks, has_logged_restart: false, has_warned: false }
+    }
+
+    /// Begins an attempt with a new token, which proposes `fence`. Counts it in `tries`.
+    fn begin(&self, fence: Ticket, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
+        *tries = tries.saturating_add(1);
+        let engine = &self.waiters.engine;
+        Attempt::begin(engine, self.settings.config(engine.clock.wall_micros(), || fence)?, true, limit)
+    }
+
+    /// Begins a later attempt. It proposes the current time as the fence, because a node may have lost its
+    /// counter since the ticket was drawn.
+    fn begin_again(&self, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
+        let engine = &self.waiters.engine;
+        let fence = engine.node_clocks.draw(&engine.clock, engine.begin_call()?).max(self.ticket);
+        let attempt = self.begin(fence, limit, tries)?;
+        if fence != self.ticket {
+            attempt.state().propose(fence);
+        }
+        Ok(attempt)
+    }
+
+    /// Replaces a first try that has `failed` on dead connections.
+    async fn repeat_first_try(&self, failed: Attempt, tries: &mut u32) -> Result<Attempt, Error> {
+        let limit = failed.limit;
+        drop(failed);
+        wait_for_releases(&self.waiters.engine, self.settings, limit.end()).await;
+        let mut attempt = self.begin_again(limit, tries)?;
+        if self.is_worth_a_first_try() {
+            attempt.request_leases().await;
+        }
+        Ok(attempt)
+    }
+
+    /// A try is wasted on a contended lock, unless the wait is too short for the queue.
+    fn is_worth_a_first_try(&self) -> bool {
+        !self.is_contended() || self.waiters.engine.time_until(self.end) <= self.settings.timeout()
+    }
+
+    fn is_contended(&self) -> bool {
+        self.waiters.is_contended(&self.settings.name, || self.waiters.engine.clock.now())
+    }
+
+    /// Returns the back-off before the next attempt. `None` if the caller gives up.
+    fn pause_after(&mut self, setback: Setback, tries: u32) -> Option<Duration> {
+        let now = self.waiters.engine.clock.now();
+        self.setbacks.pause_after(setback, tries, self.settings.expiry(), self.end, now)
+    }
+
     async fn run(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
         attempt.limit = TryLimit::later(self.end);
         let step = match self.wait_for_step(&mut attempt).await {
