@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::contestant::{EXPIRY, rslock_manager};
 use crate::floor::{Floor, publish_to_push};
+use crate::relay::Relay;
 use crate::report::Report;
 use crate::rounds::histogram;
 
@@ -32,6 +33,9 @@ pub(crate) struct Options {
     /// How long each caller holds the lock, in milliseconds
     #[arg(long, value_delimiter = ',', default_values_t = [0, 2])]
     hold: Vec<u64>,
+    /// Milliseconds that a relay adds to each round trip
+    #[arg(long, default_value_t = 0)]
+    delay: u64,
     /// What to measure
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["queue", "polling", "rslock"])]
     contestants: Vec<Contestant>,
@@ -78,15 +82,20 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     let mut overlaps = 0;
     for &nodes in &options.nodes {
         let servers = servers(nodes);
+        let relay = (options.delay > 0).then(|| Relay::start(&servers, options.delay)).transpose()?;
+        let urls: Vec<String> = match &relay {
+            Some(relay) => relay.addresses().iter().map(|address| format!("redis://{address}")).collect(),
+            None => servers.iter().map(RedisServer::url).collect(),
+        };
         for &hold in &options.hold {
             for &waiters in &options.waiters {
                 let hold = Duration::from_millis(hold);
                 let rounds =
                     if hold.is_zero() { options.acquisitions.max(FLOOR_ROUNDS) } else { FLOOR_ROUNDS };
-                let floor = publish_to_push(&servers, rounds, hold).await?;
+                let floor = publish_to_push(&urls, rounds, hold).await?;
                 for &contestant in &options.contestants {
-                    let row = Row { waiters, hold, contestant };
-                    let figures = contend(options, &servers, &row).await?;
+                    let row = Row { delay: options.delay, waiters, hold, contestant };
+                    let figures = contend(options, &servers, &urls, &row).await?;
                     overlaps += figures.overlaps;
                     print(report, nodes, &row, &figures, &floor)?;
                 }
@@ -100,6 +109,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 }
 
 struct Row {
+    delay: u64,
     waiters: usize,
     hold: Duration,
     contestant: Contestant,
@@ -122,6 +132,7 @@ fn print(
     // holders.
     let ideal = row.waiters as f64 * (figures.hold.mean() + figures.gap.mean()) / 1e3;
     report.row(&[
+        ("delay_ms", json!(row.delay)),
         ("nodes", json!(nodes)),
         ("waiters", json!(row.waiters)),
         ("hold_ms", json!(row.hold.as_millis())),
@@ -143,20 +154,24 @@ fn print(
 }
 
 /// Runs all callers until the number of acquisitions is reached.
-async fn contend(options: &Options, servers: &[RedisServer], row: &Row) -> Result<Figures, Box<dyn Error>> {
+async fn contend(
+    options: &Options,
+    servers: &[RedisServer],
+    urls: &[String],
+    row: &Row,
+) -> Result<Figures, Box<dyn Error>> {
     let clients = options.clients.min(row.waiters);
     let rounds = options.acquisitions.div_ceil(row.waiters).max(1);
     let course = Arc::new(Course::new(row.waiters as u64, (rounds * row.waiters) as u64));
-    let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
     let mut redsyncs = Vec::new();
     for _ in 0..clients {
         // Without the restart guard, because the servers have just started.
-        let builder = Redsync::builder().restart_guard(false).urls(&urls);
+        let builder = Redsync::builder().restart_guard(false).urls(urls);
         let redsync = builder.build()?;
         redsync.check_nodes().await?;
         redsyncs.push(redsync);
     }
-    let managers: Vec<LockManager> = (0..clients).map(|_| rslock_manager(&urls)).collect();
+    let managers: Vec<LockManager> = (0..clients).map(|_| rslock_manager(urls)).collect();
     let mut counts = Counts::of(servers);
     let (begun, hold) = (Instant::now(), row.hold);
     let tasks: Vec<_> = (0..row.waiters)

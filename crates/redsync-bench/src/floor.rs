@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use redis::aio::MultiplexedConnection;
-use redsync_testkit::RedisServer;
 use tokio::sync::mpsc;
 
 use crate::rounds::histogram;
@@ -41,15 +40,15 @@ impl Floor {
 /// It ends when the subscriber's task has the message of a majority. The pause lets the machine fall asleep,
 /// as during a real hold.
 pub(crate) async fn publish_to_push(
-    servers: &[RedisServer],
+    urls: &[String],
     rounds: usize,
     pause: Duration,
 ) -> Result<Floor, Box<dyn Error>> {
     let (push, mut pushed) = mpsc::unbounded_channel::<u64>();
     let (mut subscribers, mut publishers) = (Vec::new(), Vec::new());
-    for server in servers {
+    for url in urls {
         let push = push.clone();
-        let mut subscriber = connect(server, move |info: redis::PushInfo| {
+        let mut subscriber = connect(url, move |info: redis::PushInfo| {
             if info.kind == redis::PushKind::Message {
                 let _ = push.send(round_of(&info).unwrap_or(u64::MAX));
             }
@@ -58,10 +57,10 @@ pub(crate) async fn publish_to_push(
         .await?;
         subscriber.subscribe("floor").await?;
         subscribers.push(subscriber);
-        publishers.push(connect(server, |_: redis::PushInfo| Ok::<(), redis::aio::SendError>(())).await?);
+        publishers.push(connect(url, |_: redis::PushInfo| Ok::<(), redis::aio::SendError>(())).await?);
     }
     let (round_done, mut rounds_done) = mpsc::unbounded_channel::<Instant>();
-    let majority = servers.len() / 2 + 1;
+    let majority = urls.len() / 2 + 1;
     // A separate task, like that of a waiter.
     let listener = tokio::spawn(async move {
         let (mut round, mut received) = (0, 0);
@@ -114,10 +113,10 @@ fn round_of(info: &redis::PushInfo) -> Option<u64> {
 }
 
 async fn connect(
-    server: &RedisServer,
+    url: &str,
     pushes: impl redis::aio::AsyncPushSender,
 ) -> redis::RedisResult<MultiplexedConnection> {
-    let client = redis::Client::open(format!("{}?protocol=resp3", server.url()))?;
+    let client = redis::Client::open(format!("{url}?protocol=resp3"))?;
     let tcp = client.get_connection_info().tcp_settings().clone().set_nodelay(true);
     let info = client.get_connection_info().clone().set_tcp_settings(tcp);
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(None).set_push_sender(pushes);

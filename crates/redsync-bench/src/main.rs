@@ -93,7 +93,7 @@ enum Runtime {
 }
 
 /// What `all` runs.
-const SHORT: [&str; 15] = [
+const SHORT: [&str; 16] = [
     // First, because it would reuse memory that other measurements have freed, and so measure too little.
     "hold --guards 20000 --expiry 10 --seconds 10",
     "pairs --rounds 15 --millis 100",
@@ -108,6 +108,7 @@ const SHORT: [&str; 15] = [
     "growth",
     "peers --rounds 3 --millis 400 --nodes 1,3",
     "contend --nodes 1,3 --waiters 16,1000 --hold 0 --acquisitions 2000 --seconds 10",
+    "contend --nodes 1,3 --waiters 16 --hold 0 --acquisitions 2000 --seconds 10 --delay 1",
     "command --times 100",
     "hung-command --times 10",
 ];

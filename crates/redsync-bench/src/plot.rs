@@ -51,7 +51,7 @@ const CHARTS: [Chart; 8] = [
     Chart::new(CLIENT, "peers", "cpu_us", &["nodes", "tasks"], &["contestant"]),
     Chart::new("99 % of all pairs take less, µs", "faulty", "p99_us", &["tasks"], &["nodes", "contestant"]),
     Chart::new(CLIENT, "scale", "cpu_us", &[], &["names", "tasks", "contestant"]),
-    Chart::new(GAP, "contend", "gap_p50_us", &["nodes", "hold_ms"], &["waiters", "contestant"]),
+    Chart::new(GAP, "contend", "gap_p50_us", &["nodes", "hold_ms", "delay_ms"], &["waiters", "contestant"]),
     Chart::new("Time of the command, ms", "command", "median_ms", &[], &["contestant"]),
 ];
 
