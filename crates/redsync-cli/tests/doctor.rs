@@ -1,11 +1,12 @@
 //! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can take locks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Machine, Outcome, SOON, finish};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{
-    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, servers, wait_until,
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch, servers,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -243,9 +244,9 @@ fn a_black_hole_among_the_nodes_delays_the_answer_by_less_than_5_s() {
     let error = format!("{}\n  error: it accepts connections but sends nothing within 3s; ", proxy.url());
     assert!(text.starts_with(&error), "{text}");
     assert_eq!((code, text.matches(": ok\n").count()), (Some(1), 2), "{text}");
-    let began = Instant::now();
+    let began = Stopwatch::start();
     assert_eq!(in_json(&machine).1, ["error unreachable"]);
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(began.net() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
 #[test]

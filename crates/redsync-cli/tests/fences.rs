@@ -194,7 +194,7 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                 assert!(servers.iter().any(|server| outcome.stderr.contains(&server.url())), "{outcome}");
                 let advice = format!("\n  delete the key '{counter}' if its value is junk");
                 assert!(outcome.stderr.contains(&advice), "{outcome}");
-                assert!(outcome.took < SOON, "{outcome}");
+                assert!(outcome.net < SOON, "{outcome}");
             }
             let without = machine.run_sh(&format!("--no-fence --try {name}"), "true");
             assert_eq!((without.code, without.stderr.as_str()), (Some(0), ""), "{without}");

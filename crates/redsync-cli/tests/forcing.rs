@@ -1,10 +1,10 @@
 //! `unlock --force`: takes a lock from its holder.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Machine, SOON};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use serde_json::Value;
 
 #[test]
@@ -20,7 +20,7 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     // After a loss, a trap has only 20 ms. The status of a group member shows that SIGTERM came first.
     let mut member = machine.shell("exec sleep 60").process_group(group.parse().unwrap()).spawn().unwrap();
     let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
-    let since = Instant::now();
+    let since = Stopwatch::start();
     assert_eq!(forced.code, Some(0), "{forced}");
     assert!(forced.stdout.starts_with("lock \"backup\" was taken from web-1 and is now free\n"), "{forced}");
     assert!(
@@ -35,7 +35,7 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
 
     assert_eq!(member.wait().unwrap().signal(), Some(15));
     // A third of the expiry, and some time for a busy machine.
-    assert!(since.elapsed() < Duration::from_secs(4), "it took {:?}", since.elapsed());
+    assert!(since.net() < Duration::from_secs(4), "it took {:?}", since.elapsed());
     let outcome = holder.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(

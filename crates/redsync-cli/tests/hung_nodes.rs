@@ -20,7 +20,7 @@ fn assert_not_delayed(machine: &Machine) {
         let unlocked = machine.redsync(["unlock", locked.stdout.trim()]);
         for (are_fast, outcome) in are_fast.iter_mut().zip([ran, locked, unlocked]) {
             assert_eq!(outcome.code, Some(0), "{outcome}");
-            *are_fast += u32::from(outcome.took < limit);
+            *are_fast += u32::from(outcome.net < limit);
         }
     }
     assert!(are_fast.iter().all(|runs| *runs >= 2), "fast runs of run, lock and unlock: {are_fast:?}");

@@ -333,7 +333,7 @@ fn a_lease_outlives_the_process_that_took_it() {
     let lease = machine.lock("--expiry 1m backup");
     let rival = machine.run_sh("--wait 1s backup", "true");
     assert_eq!(rival.code, Some(75), "{rival}");
-    assert!(rival.took < Duration::from_secs(5), "{rival}");
+    assert!(rival.net < Duration::from_secs(5), "{rival}");
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
 }
 

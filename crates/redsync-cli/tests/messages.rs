@@ -118,7 +118,7 @@ fn limits_are_checked_before_any_node_is_asked() {
     ] {
         let outcome = machine.redsync(words);
         assert!(outcome.code == Some(64) && outcome.stderr.contains(cause), "{outcome}");
-        assert!(outcome.took < Duration::from_millis(2500), "a connection takes 3 s to fail: {outcome}");
+        assert!(outcome.net < Duration::from_millis(2500), "a connection takes 3 s to fail: {outcome}");
     }
     server.resume();
 }

@@ -142,7 +142,7 @@ fn a_refusal_that_is_certain_comes_at_once() {
         // The lock would come only after its expiry.
         let words = format!("once {options} --every 999d --expiry 5m backup true");
         let refused = machine.redsync(words.split_whitespace());
-        assert!(refused.code == Some(69) && refused.took < SOON, "{refused}");
+        assert!(refused.code == Some(69) && refused.net < SOON, "{refused}");
         assert!(refused.stderr.contains("3 of 3 nodes are new"), "{refused}");
     }
 }

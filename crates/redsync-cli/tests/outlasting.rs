@@ -377,7 +377,7 @@ fn a_worker_keeps_the_lock_whichever_signal_ends_its_script() {
 fn a_script_that_ends_its_own_group_leaves_no_daemon_with_the_lock() {
     let script = "setsid sh -c 'echo > up; exec sleep 60' & until [ -s up ]; do sleep 0.02; done; kill 0";
     let outcome = Machine::new().run_sh("-q job", script);
-    assert!(outcome.took < SOON, "{outcome}");
+    assert!(outcome.net < SOON, "{outcome}");
 }
 
 /// The trap counts its signals, and lives long enough for a second one.

@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redsync_testkit::{Kvrocks, Provider, Twemproxy, wait_until};
+use redsync_testkit::{Kvrocks, Provider, Stopwatch, Twemproxy, wait_until};
 use serde_json::Value;
 
 use crate::support::{Machine, Outcome, Running, SOON};
@@ -57,7 +57,7 @@ fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
 
 fn refuses_at_once_for_lack_of_scripts(machine: &Machine) {
     let (run, doctor) = (machine.run_sh("--wait 1m job", "true"), machine.redsync(["doctor"]));
-    assert!(run.code != Some(0) && run.stderr.contains("--lua-transaction-mode") && run.took < SOON, "{run}");
+    assert!(run.code != Some(0) && run.stderr.contains("--lua-transaction-mode") && run.net < SOON, "{run}");
     assert!(doctor.code != Some(0) && doctor.stdout.contains("runs no scripts"), "{doctor}");
 }
 
@@ -85,10 +85,10 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
 
 fn hands_over_with_a_larger_fence(machine: &Machine, waiting: Waiting<'_>, holder: Running) {
     let waiter = queue(machine, waiting, "waiter", "job");
-    let released = Instant::now();
+    let released = Stopwatch::start();
     release(machine, "holder", holder);
     assert!(fence(machine, "waiter") > fence(machine, "holder"));
-    assert!(released.elapsed() < PROMPTLY, "the hand-over took {:?}", released.elapsed());
+    assert!(released.net() < PROMPTLY, "the hand-over took {:?}", released.elapsed());
     release(machine, "waiter", waiter);
 }
 

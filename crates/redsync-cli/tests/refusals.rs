@@ -23,7 +23,7 @@ fn refused(machine: &Machine, code: i32) -> String {
     let tried = machine.run_sh("--try --expiry 60s job", "echo in");
     for outcome in [&ran, &locked, &tried] {
         assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(code), ""), "{outcome}");
-        assert!(outcome.took < AT_ONCE, "{outcome}");
+        assert!(outcome.net < AT_ONCE, "{outcome}");
         assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
         assert!(!outcome.said().trim_end().contains(char::is_control), "{outcome}");
     }

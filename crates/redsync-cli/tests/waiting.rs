@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::{Machine, SOON, locks_on};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use rustix::process::Signal;
 
 #[test]
@@ -17,7 +17,7 @@ fn try_exits_at_once_and_names_the_holder() {
     assert_eq!(outcome.code, Some(75), "{outcome}");
     assert_eq!(outcome.stdout, "", "{outcome}");
     assert!(outcome.stderr.contains("redsync: lock \"backup\" is held by web-2:311"), "{outcome}");
-    assert!(outcome.took < Duration::from_secs(3), "{outcome}");
+    assert!(outcome.net < Duration::from_secs(3), "{outcome}");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn unreachable_nodes_give_69_and_not_75() {
         assert!(outcome.stderr.contains("\n  run `redsync doctor`"), "{outcome}");
         assert!(outcome.stderr.contains("redis://127.0.0.1:1: cannot connect"), "{outcome}");
         assert_eq!(outcome.stderr.lines().count(), 2, "{outcome}");
-        assert!(outcome.took < Duration::from_secs(4), "{outcome}");
+        assert!(outcome.net < Duration::from_secs(4), "{outcome}");
     }
 }
 
@@ -165,10 +165,10 @@ fn assert_ends_at_term(machine: &Machine, port: u16) {
     let queued = queued_at(port);
     let waiter = machine.start_sh("--expiry 1h backup", "true");
     wait_until("the waiter has asked", SOON, || queued_at(port) > queued);
-    let signalled = Instant::now();
+    let signalled = Stopwatch::start();
     waiter.signal(Signal::TERM);
     let outcome = waiter.outcome();
-    assert!(outcome.code == Some(143) && signalled.elapsed() < limit, "{outcome}");
+    assert!(outcome.code == Some(143) && signalled.net() < limit, "{outcome}");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn a_wait_of_zero_means_try() {
     for wait in ["--wait=0s", "--wait=0ms", "-w0m0s", "-n"] {
         let outcome = machine.redsync(["run", wait, "job", "true"]);
         assert_eq!(outcome.code, Some(75), "{outcome}");
-        assert!(outcome.took.as_secs() < 5, "{outcome}");
+        assert!(outcome.net.as_secs() < 5, "{outcome}");
     }
     assert_eq!(machine.redsync(["unlock", &held]).code, Some(0));
     assert_eq!(machine.redsync(["run", "--wait", "0s", "job", "true"]).code, Some(0));

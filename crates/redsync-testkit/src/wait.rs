@@ -1,20 +1,22 @@
 //! Waits for an event instead of sleeping.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::stopwatch::Stopwatch;
 
 /// Polls `condition` every 3 ms until it is true.
 ///
 /// # Panics
 ///
-/// If the condition is still false at the `deadline`. The message contains `what`, so phrase it as the event:
+/// If the condition is still false at the `deadline`, not counting stalls. The message contains `what`, so phrase it as the event:
 /// `wait_until("the lease expires", …)`.
 #[track_caller]
 pub fn wait_until(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     // Reads the clock before the condition, so that a slow machine gets one check after the deadline.
     loop {
-        let late = began.elapsed() >= deadline;
+        let late = began.net() >= deadline;
         if condition() {
             return;
         }

@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use redsync_testkit::{Client, Proxy, RedisServer, Reply, wait_until};
+use redsync_testkit::{Client, Proxy, RedisServer, Reply, Stopwatch, wait_until};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -196,7 +196,7 @@ fn a_delay_does_not_reduce_throughput() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
     fixture.proxy.delay(Duration::from_millis(200));
-    let began = Instant::now();
+    let began = Stopwatch::start();
     for number in 1..=20 {
         client.send(&["INCR", "key"]).unwrap();
         // Separates the requests, so that they do not share a packet.
@@ -205,7 +205,7 @@ fn a_delay_does_not_reduce_throughput() {
     for number in 1..=20 {
         assert_receives(&mut client, &format!("(integer) {number}"));
     }
-    assert!(began.elapsed() < Duration::from_secs(2), "one after the other they take 4 s");
+    assert!(began.net() < Duration::from_secs(2), "one after the other they take 4 s");
 }
 
 #[test]
@@ -554,10 +554,10 @@ fn a_dropped_proxy_closes_its_port_connections_and_thread() {
     client.send(&["PING"]).unwrap();
     assert!(thread_of_proxy(port).is_some());
 
-    let began = Instant::now();
+    let began = Stopwatch::start();
     drop(proxy);
 
-    assert!(began.elapsed() < Duration::from_secs(1), "it took {:?}", began.elapsed());
+    assert!(began.net() < Duration::from_secs(1), "it took {:?}", began.elapsed());
     // The kernel lists a thread for a moment after it was joined.
     wait_until("the thread has ended", DEADLINE, || thread_of_proxy(port).is_none());
     assert_ends(&mut client, ErrorKind::UnexpectedEof);

@@ -3,12 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::DEADLINE;
 use crate::support::route::Route;
-use crate::support::timing::timed_without_stalls;
+use crate::support::{DEADLINE, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Redsync};
-use redsync_testkit::wait_until;
+use redsync_testkit::{Stopwatch, wait_until};
 
 /// A twentieth of the default expiry, 8 s.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(400);
@@ -36,13 +35,13 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Tries to take the lock once. Returns the time this took and the result. Dropping the guard releases it in
 /// the background.
 async fn try_once(redsync: &Redsync) -> (Duration, Result<(), Error>) {
-    let (took, locked) = timed_without_stalls(redsync.mutex("name").try_lock()).await;
+    let (took, locked) = timed(redsync.mutex("name").try_lock()).await;
     (took, locked.map(drop))
 }
 
 /// As [`try_once`], with a request deadline of 2 s.
 async fn try_patiently(redsync: &Redsync) -> (Duration, Result<(), Error>) {
-    let (took, locked) = timed_without_stalls(redsync.mutex("name").timeout_factor(0.25).try_lock()).await;
+    let (took, locked) = timed(redsync.mutex("name").timeout_factor(0.25).try_lock()).await;
     (took, locked.map(drop))
 }
 
@@ -57,21 +56,21 @@ async fn poll_for(redsync: &Redsync, time: Duration) {
 
 /// Polls until a server answers, and returns the time until then.
 async fn time_until_recovered(redsync: &Redsync) -> Duration {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let polling = async {
         while try_once(redsync).await.1.is_err() {
-            assert!(began.elapsed() < DEADLINE, "the client never uses the server again");
+            assert!(began.net() < DEADLINE, "the client never uses the server again");
             tokio::time::sleep(PAUSE).await;
         }
     };
-    timed_without_stalls(polling).await.0
+    timed(polling).await.0
 }
 
 /// Polls until the client reports that it cannot connect.
 async fn wait_until_unreachable(redsync: &Redsync) {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     while !try_once(redsync).await.1.is_err_and(|error| is_unreachable(&error)) {
-        assert!(began.elapsed() < DEADLINE, "the client never reports that the server is down");
+        assert!(began.net() < DEADLINE, "the client never reports that the server is down");
     }
 }
 
@@ -85,7 +84,7 @@ async fn a_half_open_connection_fails_two_requests() {
     let route = Route::open().await;
     route.proxy.half_open();
 
-    let (took, third) = timed_without_stalls(async {
+    let (took, third) = timed(async {
         let _ = try_once(&route.redsync).await;
         let _ = try_once(&route.redsync).await;
         try_patiently(&route.redsync).await.1
@@ -108,7 +107,7 @@ async fn assert_replaced_after_two_time_outs(route: &Route) {
     // The third request opens the new connection.
     let replacing =
         async { wait_until("the connection is replaced", DEADLINE, || route.proxy.connections() > before) };
-    let (took, ()) = timed_without_stalls(replacing).await;
+    let (took, ()) = timed(replacing).await;
     assert!(took < TOLERANCE, "{took:?}");
 }
 
@@ -165,7 +164,7 @@ async fn release_retries_of_a_broken_attempt_stop_at_its_expiry() {
     tried.expect_err("the connection is reset");
     route.proxy.pass();
 
-    let (took, is_done) = timed_without_stalls(route.redsync.drain(DEADLINE)).await;
+    let (took, is_done) = timed(route.redsync.drain(DEADLINE)).await;
 
     assert!(is_done);
     assert!(took < EXPIRY + TOLERANCE, "{took:?}");
@@ -227,7 +226,7 @@ async fn callers_without_a_first_connection_wait_for_one_attempt_to_connect_at_m
     route.proxy.black_hole();
     let redsync = crate::support::over([route.proxy.url()]);
 
-    let (took, first) = timed_without_stalls(redsync.mutex("name").try_lock()).await;
+    let (took, first) = timed(redsync.mutex("name").try_lock()).await;
 
     assert!(first.is_err() && took < Duration::from_secs(3) + 2 * REQUEST_DEADLINE, "{took:?}");
     assert_callers_wait_one_answer_at_most(&redsync).await;

@@ -4,12 +4,11 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use crate::support::timing::{Stalls, timed_without_stalls};
 use crate::support::workers::{Entry, Fleet, What, assert_exclusive, when};
-use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
+use crate::support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Mutex, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tokio::time::timeout;
 
 const EXPIRY: Duration = Duration::from_secs(2);
@@ -45,14 +44,14 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     }
     wait_for_queue(&fleet, "name", WAITERS);
     let before = commands(server);
-    let stalls = Stalls::measure();
+    let stalls = Stopwatch::start();
     workers.kill(4);
     let took = workers.held(0, EXPIRY + DEADLINE).saturating_since(held_since);
     let sent = commands(server) - before;
     println!("the first waiter had the lock {took:?} after the killed holder; clients sent {sent} commands");
     workers.all_freed(WAITERS, DEADLINE);
     assert_eq!(workers.order(What::Held)[1..], (0..WAITERS).collect::<Vec<_>>());
-    assert!(took <= EXPIRY + MARGIN + stalls.total(), "it took {took:?}");
+    assert!(took <= EXPIRY + MARGIN + stalls.stalled(), "it took {took:?}");
     assert!(sent < 2 * WAITERS as u64, "{sent} commands for {WAITERS} waiters");
 }
 
@@ -93,7 +92,7 @@ async fn a_stopped_waiter_delays_others_by_one_expiry_and_gets_the_lock_after_it
         workers.enter(1, Entry::new(1, "name").expiry(EXPIRY).holding_for(Duration::from_millis(600)));
         wait_for_queue(&servers, "name", 2);
         workers.stop(0);
-        let (stalls, released) = (Stalls::measure(), SystemClock.now());
+        let (stalls, released) = (Stopwatch::start(), SystemClock.now());
         holder.unlock().await.unwrap();
         let took = workers.held(1, EXPIRY + DEADLINE).saturating_since(released);
         workers.go_on(0);
@@ -104,7 +103,7 @@ async fn a_stopped_waiter_delays_others_by_one_expiry_and_gets_the_lock_after_it
         let gap = when(&workers.log, What::Held, 0).unwrap();
         let gap = gap.saturating_since(when(&workers.log, What::Freeing, 1).unwrap());
         println!("{nodes} nodes: the resumed waiter had the lock {gap:?} after the second released it");
-        let margin = MARGIN + stalls.total();
+        let margin = MARGIN + stalls.stalled();
         assert!(took <= EXPIRY + margin, "{nodes} nodes: the second waiter had the lock after {took:?}");
         assert!(gap <= margin, "{nodes} nodes: the resumed waiter had the lock {gap:?} after the second");
     }
@@ -172,7 +171,7 @@ async fn time_until_second_holder(
         servers.iter().all(|server| server.get("name").is_some_and(|held| held != token))
     });
     let _kept = abandon(first);
-    let (took, guard) = timed_without_stalls(timeout(EXPIRY + DEADLINE, second)).await;
+    let (took, guard) = timed(timeout(EXPIRY + DEADLINE, second)).await;
     let guard = guard.expect("the second waiter gets the lock").unwrap().unwrap();
     assert!(guard.is_valid());
     guard.unlock().await.unwrap();
@@ -205,11 +204,9 @@ async fn time_after_single_poll(redsync: &Redsync, other: &Redsync) -> Duration 
             .find_map(|mut wait| (!wait.poll_once()).then_some(wait));
     // The requests of that poll reach the nodes before those of the other client.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let (took, guard) = timed_without_stalls(timeout(
-        EXPIRY + DEADLINE,
-        other.mutex("name").expiry(EXPIRY).timeout_factor(0.25).lock(),
-    ))
-    .await;
+    let (took, guard) =
+        timed(timeout(EXPIRY + DEADLINE, other.mutex("name").expiry(EXPIRY).timeout_factor(0.25).lock()))
+            .await;
     guard.expect("the other client gets the lock").unwrap().unlock().await.unwrap();
     took
 }

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, wait_until_empty,
+    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, timed_both_ways, wait_until_empty,
 };
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Operation, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -153,7 +153,7 @@ async fn extending_without_a_quorum_does_not_report_an_expired_lock() {
 /// Waits until `redsync` reports that it cannot connect. The first request only learns that the connection
 /// broke.
 async fn wait_until_unreachable(redsync: &Redsync, server: &RedisServer) {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     loop {
         let inspection = redsync.inspect("no matter which").await.unwrap();
         let is_noticed = inspection
@@ -163,7 +163,7 @@ async fn wait_until_unreachable(redsync: &Redsync, server: &RedisServer) {
         if is_noticed {
             return;
         }
-        assert!(began.elapsed() < DEADLINE, "the client never noticed the kill");
+        assert!(began.net() < DEADLINE, "the client never noticed the kill");
     }
 }
 
@@ -222,7 +222,7 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     servers[0].pause();
     servers[2].pause();
 
-    let (took, locked) = timed(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
+    let (took, locked) = timed_both_ways(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
 
     let error = locked.unwrap_err();
     let Error::NoQuorum { nodes, .. } = &error else {
@@ -239,7 +239,7 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     assert_eq!(silent, expected);
     let said = format!("{} did not answer within 400ms", servers[2].url());
     assert_contains(&error.to_string(), &["no quorum to take lock \"name\"", &said]);
-    assert!(took >= REQUEST_TIMEOUT && took < 2 * REQUEST_TIMEOUT + SLACK, "{took:?}");
+    assert!(took.real >= REQUEST_TIMEOUT && took.net < 2 * REQUEST_TIMEOUT + SLACK, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,12 +250,12 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
         server.pause();
         let mutex = redsync.mutex("name").expiry(Duration::from_secs(expiry)).wait(Wait::tries(1));
 
-        let (took, locked) = timed(mutex.lock()).await;
+        let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         let share = Duration::from_millis(share);
         let error = locked.unwrap_err();
         assert!(matches!(error.nodes(), [NodeError::Timeout { after, .. }] if *after == share), "{error}");
-        assert!(took >= share && took < share + SLACK, "{took:?} for {share:?}");
+        assert!(took.real >= share && took.net < share + SLACK, "{took:?} for {share:?}");
     }
 }
 
@@ -291,17 +291,17 @@ async fn the_client_uses_a_restarted_server_again_within_1500_ms() {
     }
 
     server.restart();
-    let up = Instant::now();
+    let up = Stopwatch::start();
     let guard = loop {
         match mutex.try_lock().await {
             Ok(guard) => break guard,
             // The pause between two tries.
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
-        assert!(up.elapsed() < DEADLINE, "the server was never used again");
+        assert!(up.net() < DEADLINE, "the server was never used again");
     };
 
-    assert!(up.elapsed() < Duration::from_millis(1500), "{:?}", up.elapsed());
+    assert!(up.net() < Duration::from_millis(1500), "{:?}", up.elapsed());
     assert!(guard.is_some());
 }
 
@@ -331,7 +331,7 @@ async fn a_resumed_server_votes_again() {
 
     servers[0].resume();
 
-    let resumed = Instant::now();
+    let resumed = Stopwatch::start();
     loop {
         let guard = redsync.mutex("after").fail_fast(false).lock().await.unwrap();
         let has_voted = servers[0].get("after").is_some();
@@ -339,7 +339,7 @@ async fn a_resumed_server_votes_again() {
         if has_voted {
             break;
         }
-        assert!(resumed.elapsed() < DEADLINE, "the server never voted again");
+        assert!(resumed.net() < DEADLINE, "the server never voted again");
     }
     wait_until("no key is left", DEADLINE, || keys_on(&servers).is_empty());
 }
@@ -355,11 +355,11 @@ async fn the_client_replaces_a_silent_connection() {
 
     proxy.mute();
 
-    let muted = Instant::now();
+    let muted = Stopwatch::start();
     while mutex.try_lock().await.is_err() {
-        assert!(muted.elapsed() < DEADLINE, "the connection is never replaced");
+        assert!(muted.net() < DEADLINE, "the connection is never replaced");
     }
-    assert!(muted.elapsed() < Duration::from_secs(3), "{:?}", muted.elapsed());
+    assert!(muted.net() < Duration::from_secs(3), "{:?}", muted.elapsed());
 }
 
 /// A proxy whose existing connections can go silent, without data and without their end, while new

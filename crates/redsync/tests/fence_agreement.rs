@@ -1,46 +1,51 @@
-//! Agreement on a fence while some nodes answer slowly or not at all.
+//! Agreement on a fence while some nodes answer slowly or not at all. Time is paused, so durations are exact.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redsync::clock::{Clock, SystemClock};
+use redsync::clock::{Clock, TokioClock};
 use redsync::node::{Claim, Expiry, IfFree, Node, Proposal, Succession, Uptime};
 use redsync::{Fence, LockName, Redsync, Token, Wait};
+use tokio::time::Instant;
 
 use crate::support::scripted::{Kind, Scripted};
 
-fn over(nodes: &[Scripted]) -> Redsync {
-    Redsync::builder().restart_guard(true).nodes(nodes.to_vec()).build().unwrap()
+/// The paused clock of the test on this thread. Its nodes and clients share it.
+fn clock() -> TokioClock {
+    thread_local!(static CLOCK: TokioClock = TokioClock::new());
+    CLOCK.with(Clone::clone)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+fn node() -> Scripted {
+    Scripted::with_clock(clock())
+}
+
+fn over(nodes: &[Scripted]) -> Redsync {
+    Redsync::builder().clock(clock()).restart_guard(true).nodes(nodes.to_vec()).build().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
-    let nodes = [0; 3].map(|_| Scripted::new());
+    let nodes = [0; 3].map(|_| node());
     for node in &nodes {
         node.reports_uptime(|| async {
             tokio::task::yield_now().await;
             Ok(Uptime::AtLeast(Duration::from_secs(3_600)))
         });
     }
-    let (until, last) = (Instant::now() + Duration::from_secs(2), Arc::new(AtomicUsize::new(0)));
+    let last = Arc::new(AtomicUsize::new(0));
     let callers: Vec<_> = (0..8)
         .map(|_| {
             // Short, because a caller reports an error only after it has failed for one expiry.
             let mutex = over(&nodes).mutex("name").expiry(Duration::from_millis(500)).fenced();
             let last = Arc::clone(&last);
             tokio::spawn(async move {
-                while Instant::now() < until {
+                for _ in 0..100 {
                     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{error}"));
                     let mine = usize::try_from(guard.fence().as_u64()).unwrap();
-                    let is_larger = last.fetch_max(mine, Ordering::SeqCst) < mine;
-                    // A stall of the machine may outlast the guard.
-                    let valid_until = guard.valid_until();
-                    let is_fine = guard.unlock().await.is_ok() && is_larger;
-                    assert!(
-                        is_fine || SystemClock.now() >= valid_until,
-                        "fence {mine}; it is larger: {is_larger}"
-                    );
+                    assert!(last.fetch_max(mine, Ordering::SeqCst) < mine, "fence {mine}");
+                    guard.unlock().await.unwrap();
                 }
             })
         })
@@ -53,16 +58,16 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
 /// Raises the counter of `node` to `ahead` beyond its clock.
 async fn count(node: &Scripted, ahead: Duration) {
     let (name, token) = (LockName::new("name").unwrap(), Token::from_text("before").unwrap());
-    let fence = SystemClock.wall_micros() + u64::try_from(ahead.as_micros()).unwrap();
+    let fence = clock().wall_micros() + u64::try_from(ahead.as_micros()).unwrap();
     let mut claim = Claim::new(name, token, Expiry::new(Duration::from_secs(8)).unwrap());
     claim.fence = Some(Proposal::new(Fence::new(fence).unwrap(), Duration::from_secs(60)));
     node.acquire(&claim).await.unwrap();
     node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
-    let nodes = [0; 3].map(|_| Scripted::new());
+    let nodes = [0; 3].map(|_| node());
     nodes[0].hangs(&[Kind::Extend]);
     count(&nodes[1], Duration::from_millis(500)).await;
     count(&nodes[2], Duration::from_millis(900)).await;
@@ -78,14 +83,14 @@ async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
 
 /// Returns three nodes with different counters. Two of them do not answer `extend`.
 async fn nodes_that_cannot_agree() -> [Scripted; 3] {
-    let nodes = [0; 3].map(|_| Scripted::new());
+    let nodes = [0; 3].map(|_| node());
     nodes[..2].iter().for_each(|node| node.hangs(&[Kind::Extend]));
     count(&nodes[1], Duration::from_millis(500)).await;
     count(&nodes[2], Duration::from_millis(900)).await;
     nodes
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
     // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on for 8 s.
     let mutex = |nodes: &[Scripted]| over(nodes).mutex("name").fenced();
@@ -107,7 +112,7 @@ async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wait() {
     let nodes = nodes_that_cannot_agree().await;
     let until_asked = async |more: usize| {
@@ -133,9 +138,9 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
     let _guard = caller.await.unwrap().unwrap_or_else(|error| panic!("{error}"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_lease_is_adopted_although_the_counter_has_grown() {
-    let node = Scripted::new();
+    let node = self::node();
     let mutex = over(std::slice::from_ref(&node)).mutex("name").fenced();
     let guard = mutex.lock().await.unwrap();
     let (fence, lease) = (guard.fence(), guard.into_lease());
@@ -153,11 +158,11 @@ async fn a_fenced_lease_is_adopted_although_the_counter_has_grown() {
     assert_eq!(adopted.fence(), fence);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only_slow() {
     // One node is slow to grant the lock, to raise its counter, or to queue the caller.
     for slow in [Kind::Acquire, Kind::Extend, Kind::Enter] {
-        let nodes = [0; 3].map(|_| Scripted::new());
+        let nodes = [0; 3].map(|_| node());
         count(&nodes[1], Duration::from_millis(500)).await;
         raise(&nodes[2], Fence::MAX.as_u64() - 1).await;
         let redsync = over(&nodes);
@@ -177,7 +182,7 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
 
         let guard = mutex.lock().await.unwrap();
 
-        let ahead = guard.fence().as_u64().saturating_sub(SystemClock.wall_micros());
+        let ahead = guard.fence().as_u64().saturating_sub(clock().wall_micros());
         assert!(ahead < 2_000_000, "slow {slow:?}: the fence is {ahead} us ahead");
         assert!(began.elapsed() < Duration::from_millis(900), "slow {slow:?}: {:?}", began.elapsed());
         guard.unlock().await.unwrap();
@@ -196,9 +201,9 @@ async fn raise(node: &Scripted, fence: u64) {
     node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_on_a_release_does_not_extend_the_wait_limit() {
-    let nodes = [0; 3].map(|_| Scripted::new());
+    let nodes = [0; 3].map(|_| node());
     let expiry = Duration::from_secs(60);
     let _held = over(&nodes).mutex("name").expiry(expiry).lock().await.unwrap();
     nodes[0].hangs(&[Kind::Release]);

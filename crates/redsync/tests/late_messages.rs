@@ -2,14 +2,14 @@
 //! delay waiters.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::delayed_node::{DelayedNode, Delivery, delayed, direct, over_nodes, settle, until};
 use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, over, timed, with_causes};
 use redsync::node::{ClientId, MemoryNode, Node, SqliteNode, Succession};
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
@@ -347,11 +347,11 @@ async fn a_request_lost_with_its_runtime_does_not_delay_the_next_waiter() {
         node.entered()[before..].iter().any(|place| place.claim.token != first)
     })
     .await;
-    let released = Instant::now();
+    let released = Stopwatch::start();
     held.unlock().await.unwrap();
     let guard = guard_of(wait).await;
     assert!(guard.is_valid());
-    assert!(released.elapsed() < EXPIRY, "{:?}", released.elapsed());
+    assert!(released.net() < EXPIRY, "{:?}", released.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

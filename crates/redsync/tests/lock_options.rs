@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, both_ways, connect, connect_to, timed, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, both_ways, connect, connect_to, timed_both_ways, wait_until_empty,
+};
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
 
@@ -164,10 +166,10 @@ async fn a_polling_caller_pauses_between_tries() {
     let delay = Duration::from_millis(150);
 
     let mutex = redsync.mutex("name").wait(Wait::tries(3).retry_delay(delay));
-    let (took, locked) = timed(mutex.lock()).await;
+    let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     locked.unwrap_err();
-    assert!(took >= 2 * delay && took < 2 * delay + SLACK, "{took:?}");
+    assert!(took.real >= 2 * delay && took.net < 2 * delay + SLACK, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,12 +209,12 @@ async fn a_wait_ends_at_its_limit_and_names_the_holder() {
     let (_server, redsync) = blocked_server().await;
     let most = Duration::from_millis(500);
     for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(most), PAUSE) {
-        let (took, locked) = timed(mutex.lock()).await;
+        let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         let error = locked.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_contains(&error.to_string(), &["held by other:1"]);
-        assert!(took >= most && took < most + SLACK, "{took:?}");
+        assert!(took.real >= most && took.net < most + SLACK, "{took:?}");
     }
 }
 
@@ -222,10 +224,10 @@ async fn a_long_delay_does_not_prolong_the_wait() {
     let most = Duration::from_millis(300);
 
     let mutex = redsync.mutex("name").wait(Wait::up_to(most).retry_delay(MINUTE));
-    let (took, locked) = timed(mutex.lock()).await;
+    let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     assert_eq!(locked.unwrap_err().kind(), ErrorKind::Taken);
-    assert!(took >= most && took < most + SLACK, "{took:?}");
+    assert!(took.real >= most && took.net < most + SLACK, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,10 +241,10 @@ async fn hung_nodes_prolong_a_wait_only_to_the_length_of_a_try() {
     // At this expiry, each node may take 2 s to answer. The limit cuts the second request short.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(3600));
     for mutex in both_ways(&mutex, Wait::up_to(most), PAUSE) {
-        let (took, locked) = timed(mutex.lock()).await;
+        let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         assert_eq!(locked.unwrap_err().kind(), ErrorKind::NoQuorum);
-        assert!(took >= most && took < most + SLACK, "{took:?}");
+        assert!(took.real >= most && took.net < most + SLACK, "{took:?}");
     }
 }
 
@@ -274,10 +276,10 @@ async fn a_wait_without_a_limit_ends_after_an_expiry_without_a_quorum() {
 
     let [_, polling] = both_ways(&redsync.mutex("name").expiry(expiry), Wait::forever(), PAUSE);
     for mutex in [redsync.mutex("name").expiry(expiry), polling] {
-        let (took, locked) = timed(mutex.lock()).await;
+        let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         assert_eq!(locked.unwrap_err().kind(), ErrorKind::NoQuorum);
-        assert!(took >= expiry && took < expiry + SLACK, "{took:?}");
+        assert!(took.real >= expiry && took.net < expiry + SLACK, "{took:?}");
     }
 }
 

@@ -4,12 +4,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::timing::Stalls;
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -238,7 +237,7 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             let routes = Routes::open(nodes).await;
             let _guard = routes.hold("name").await;
             // The outage counts from when the first failed request was sent, which may be before the fault.
-            let (stalls, began) = (Stalls::measure(), std::time::Instant::now());
+            let (stalls, began) = (Stopwatch::start(), std::time::Instant::now());
             let wait = routes.wait("name");
             routes.proxies[nodes - cut..].iter().for_each(fault);
             let locked = timeout(DEADLINE, wait).await;
@@ -249,7 +248,7 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             assert_eq!(error.kind(), ErrorKind::NoQuorum, "{case}: {error}");
             assert!(took >= EXPIRY, "{case}: after {took:?}");
             assert!(
-                took <= EXPIRY + RENEWAL_INTERVAL + 2 * MARGIN + stalls.total(),
+                took <= EXPIRY + RENEWAL_INTERVAL + 2 * MARGIN + stalls.stalled(),
                 "{case}: after {took:?}"
             );
             assert_eq!(error.nodes().len(), nodes, "{case}: {error}");

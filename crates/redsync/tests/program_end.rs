@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
@@ -10,7 +10,7 @@ use crate::support::{DEADLINE, assert_contains, connect, connect_to};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{LostSignal, Redsync};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, Stopwatch, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -104,11 +104,11 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
             connect_to(&server).await.lock_all(names).expiry(MINUTE).lock().await.unwrap()
         });
         server.pause();
-        let began = Instant::now();
+        let began = Stopwatch::start();
 
         drop((runtime, guards));
 
-        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+        assert!(began.net() < Duration::from_secs(2), "{:?}", began.elapsed());
     }
 }
 

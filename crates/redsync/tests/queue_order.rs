@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::seed::seed;
 use crate::support::workers::{Entry, Fleet, What, assert_exclusive, list_of, of, when};
@@ -16,7 +16,7 @@ use rand::RngExt;
 use redsync::Redsync;
 use redsync::clock::{Clock, Sleep, SystemClock};
 use redsync::node::{MemoryNode, Node};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -278,14 +278,14 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
         }
         // A client that stalls outside the queue misses turns. More turns even that out, but not an unfair
         // order.
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let shares = loop {
             let shares: Vec<usize> = shares.iter().map(|share| share.load(Ordering::Relaxed)).collect();
             let fair = shares.iter().sum::<usize>() / shares.len();
             if fair >= 40 && shares.iter().all(|&share| share * 10 >= fair * 8 && share * 10 <= fair * 12) {
                 break shares;
             }
-            assert!(began.elapsed() < 3 * DEADLINE, "{nodes} nodes: {shares:?}");
+            assert!(began.net() < 3 * DEADLINE, "{nodes} nodes: {shares:?}");
             // The pause between two checks.
             tokio::time::sleep(5 * MILLISECOND).await;
         };

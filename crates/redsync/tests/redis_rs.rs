@@ -1,11 +1,11 @@
 //! Locks on connections of the redis crate that a program has already.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redsync::Redsync;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tokio::time::timeout;
 
 use crate::support::{DEADLINE, connect};
@@ -88,10 +88,10 @@ async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
 
     servers[0].command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
     servers[0].command(&["CLIENT", "KILL", "TYPE", "normal"]);
-    let began = Instant::now();
+    let began = Stopwatch::start();
     // The first requests may fail until the manager has connected again.
     while waiting.mutex("name").try_lock().await.is_err() {
-        assert!(began.elapsed() < DEADLINE);
+        assert!(began.net() < DEADLINE);
         tokio::task::yield_now().await;
     }
 

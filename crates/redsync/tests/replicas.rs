@@ -1,11 +1,11 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::DEADLINE;
 use redsync::{ErrorKind, Mutex, Redsync};
-use redsync_testkit::{Proxy, RedisServer, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, wait_until};
 
 /// A primary with a replica, and a client that wants the replica to confirm its leases. `?failover=0s` and the short `max_expiry`
 /// make the first lock wait for only a second.
@@ -73,11 +73,11 @@ async fn fail_over_after_grant(round: usize) {
 async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so() {
     let pair = Pair::start().await;
     pair.replica.pause();
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let error = pair.mutex("name").try_lock().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     assert!(error.to_string().contains("only 0 of 1 replicas have confirmed the lease"), "{error}");
-    assert!(began.elapsed() < DEADLINE, "{:?}", began.elapsed());
+    assert!(began.net() < DEADLINE, "{:?}", began.elapsed());
     wait_until("the lease is released", DEADLINE, || pair.primary.get("name").is_none());
 
     pair.replica.resume();
@@ -104,11 +104,11 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
         former.primary.command(&["CLIENT", "KILL", "ID", id]);
     }
     // The first tries may fail: a connection breaks, and another server has just taken over.
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let guard = loop {
         match mutex.try_lock().await {
             Ok(Some(guard)) => break guard,
-            refused => assert!(began.elapsed() < DEADLINE, "{refused:?}"),
+            refused => assert!(began.net() < DEADLINE, "{refused:?}"),
         }
     };
     assert_eq!(next.replica.get("name").as_deref(), Some(guard.token().as_str()));

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use crate::support::own_client::PlainClient;
-use crate::support::{DEADLINE, assert_contains, both_ways, keys_on, over, timed, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, both_ways, keys_on, over, timed, timed_both_ways, wait_until_empty,
+};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
@@ -131,10 +133,10 @@ async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
         .timeout_factor(0.25)
         .wait(Wait::tries(32).retry_delay(Duration::from_millis(10)));
 
-    let (took, locked) = timed(timeout(DEADLINE, mutex.lock())).await;
+    let (took, locked) = timed_both_ways(timeout(DEADLINE, mutex.lock())).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took > SECOND && took < 5 * SECOND, "{took:?}");
+    assert!(took.real > SECOND && took.net < 5 * SECOND, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,11 +144,14 @@ async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
     let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
 
-    let (took, locked) =
-        timed(timeout(DEADLINE, redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock())).await;
+    let (took, locked) = timed_both_ways(timeout(
+        DEADLINE,
+        redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock(),
+    ))
+    .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took > SECOND && took < 5 * SECOND, "{took:?}");
+    assert!(took.real > SECOND && took.net < 5 * SECOND, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

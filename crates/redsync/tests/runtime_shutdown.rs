@@ -4,14 +4,14 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::timing::{RENEWED, await_later_ends, await_renewals, lost_on_time};
 use crate::support::warnings::warnings_during;
 use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -260,12 +260,12 @@ fn assert_ends(way: &str, test: &str) {
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut written = BufReader::new(process.0.stdout.take().unwrap()).lines();
     assert!(written.any(|line| line.unwrap() == "@ending"), "the child process reaches its end");
-    let began = Instant::now();
+    let began = Stopwatch::start();
 
     wait_until("the child process ends", DEADLINE, || process.0.try_wait().unwrap().is_some());
 
     assert_eq!(process.0.wait().unwrap().code(), Some(0));
-    assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+    assert!(began.net() < 2 * SECOND, "{:?}", began.elapsed());
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, keys_on, over, timed};
 use rand::RngExt;
 use redsync::{ErrorKind, LostSignals, Permit, Redsync, Semaphore, Wait};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -456,21 +456,21 @@ async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_free_slot_takes_one_round_trip() {
-    const LATENCY: Duration = Duration::from_millis(400);
+    const LATENCY: Duration = SECOND;
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
-    // With this expiry, the node may take a second.
-    let semaphore = over([proxy.url()]).semaphore("render", 1).expiry(SECOND * 20);
+    // With this expiry, the node may take two seconds.
+    let semaphore = over([proxy.url()]).semaphore("render", 1).expiry(SECOND * 40);
     // The first call also connects. The second one finds the mark.
     semaphore.acquire().await.unwrap().release().await.unwrap();
     let free = || server.get("render").is_none() && server.get("{render}:redsync:slot:0").is_none();
     wait_until("the door and the slot are free", DEADLINE, free);
     proxy.delay(LATENCY);
 
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let _permit = semaphore.acquire().await.unwrap();
 
-    assert!(began.elapsed() < LATENCY * 2, "{:?}", began.elapsed());
+    assert!(began.net() < LATENCY * 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::timing::timed_without_stalls;
-use crate::support::{DEADLINE, cluster, connect, over};
+use crate::support::{DEADLINE, cluster, connect, over, timed};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, ErrorKind, LockOptions, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
@@ -110,7 +109,7 @@ async fn assert_deadline_holds(urls: &[String], silence: impl FnOnce()) {
 
     for (round, redsync) in [("first", &unused), ("open", &connected), ("replaced", &connected)] {
         let waiting = wait_for_each_kind(redsync, round, Duration::from_millis(100).into());
-        let (took, locked) = timed_without_stalls(waiting).await;
+        let (took, locked) = timed(waiting).await;
 
         // Without the deadline, a wait takes a request's time-out or more.
         assert!(took < Duration::from_millis(1_500), "{round}: {took:?}");
@@ -191,7 +190,7 @@ async fn one_slow_reply_does_not_prolong_a_later_wait() {
     let _guard = mutex.lock().await.unwrap();
     server.pause();
 
-    let (took, locked) = timed_without_stalls(mutex.wait(Duration::from_millis(100)).lock()).await;
+    let (took, locked) = timed(mutex.wait(Duration::from_millis(100)).lock()).await;
 
     assert!(locked.is_err() && took < Duration::from_millis(1_500), "{took:?}");
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use redsync_testkit::{RedisServer, process_state, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, process_state, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -201,6 +201,8 @@ pub(crate) struct Outcome {
     pub(crate) stdout: String,
     pub(crate) stderr: String,
     pub(crate) took: Duration,
+    /// The same without the machine's stalls, for upper bounds.
+    pub(crate) net: Duration,
 }
 
 impl Outcome {
@@ -221,7 +223,7 @@ impl fmt::Display for Outcome {
 pub(crate) struct Running {
     child: Option<Child>,
     directory: TempDir,
-    began: Instant,
+    began: Stopwatch,
 }
 
 impl Running {
@@ -229,7 +231,7 @@ impl Running {
     pub(crate) fn start(command: &mut Command) -> Self {
         let directory = TempDir::new().unwrap();
         let file = |name| File::create(directory.path().join(name)).unwrap();
-        let began = Instant::now();
+        let began = Stopwatch::start();
         let child = command.stdout(file("stdout")).stderr(file("stderr")).spawn().unwrap();
         Self { child: Some(child), directory, began }
     }
@@ -278,13 +280,14 @@ impl Running {
             // Polls, because std has no wait with a timeout.
             std::thread::sleep(Duration::from_millis(2));
         };
-        let took = self.began.elapsed();
+        let (took, net) = (self.began.elapsed(), self.began.net());
         Outcome {
             code: status.code(),
             status,
             stdout: self.output("stdout"),
             stderr: self.output("stderr"),
             took,
+            net,
         }
     }
 

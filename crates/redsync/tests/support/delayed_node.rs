@@ -3,10 +3,11 @@
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redsync::node::{Grant, IntoNodes, Listener, Node, NodeFault, Place};
 use redsync::{LockName, Redsync, Token};
+use redsync_testkit::Stopwatch;
 use tokio::sync::oneshot;
 
 use super::scripted::{Apply, Kind, Scripted};
@@ -266,9 +267,9 @@ pub(crate) fn direct(nodes: &[Arc<DelayedNode>]) -> Vec<Arc<dyn Node>> {
 pub(crate) fn until(what: &str, condition: impl AsyncFn() -> bool) -> impl Future<Output = ()> {
     let caller = std::panic::Location::caller();
     async move {
-        let began = Instant::now();
+        let began = Stopwatch::start();
         while !condition().await {
-            assert!(began.elapsed() < DEADLINE, "{caller}: timed out waiting until {what}");
+            assert!(began.net() < DEADLINE, "{caller}: timed out waiting until {what}");
             // The pause between two checks.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

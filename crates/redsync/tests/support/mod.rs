@@ -15,10 +15,10 @@ pub(crate) mod warnings;
 pub(crate) mod workers;
 
 use std::error::Error;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redsync::{Mutex, Redsync, Wait};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, wait_until};
 
 /// How long a test waits for an event on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
@@ -71,11 +71,24 @@ pub(crate) fn both_ways(mutex: &Mutex, wait: Wait, pause: Duration) -> [Mutex; 2
     [wait.clone(), wait.retry_delay(pause)].map(|wait| mutex.clone().wait(wait))
 }
 
-/// Returns the duration and the output of `future`.
+/// Returns the duration of `future` without the machine's stalls, and its output. It is for upper bounds.
 pub(crate) async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {
-    let began = Instant::now();
+    let (took, output) = timed_both_ways(future).await;
+    (took.net, output)
+}
+
+/// As [`timed`], for a test that also has a lower bound.
+pub(crate) async fn timed_both_ways<T>(future: impl Future<Output = T>) -> (Took, T) {
+    let stopwatch = Stopwatch::start();
     let output = future.await;
-    (began.elapsed(), output)
+    (Took { real: stopwatch.elapsed(), net: stopwatch.net() }, output)
+}
+
+/// A time as it has passed, and without the machine's stalls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Took {
+    pub(crate) real: Duration,
+    pub(crate) net: Duration,
 }
 
 /// Returns the text of an error with all its causes.

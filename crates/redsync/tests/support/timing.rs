@@ -2,9 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
@@ -12,7 +10,7 @@ use redsync::{Guard, Lost};
 use redsync_testkit::wait_until;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::{DEADLINE, timed};
+use super::DEADLINE;
 
 /// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and may be a
 /// second late.
@@ -20,46 +18,6 @@ pub(crate) const RENEWED: Duration = Duration::from_millis(1_500);
 
 /// How late the library may wake a task that waits for a loss.
 const ON_TIME: Duration = Duration::from_millis(20);
-
-/// Measures for how long the machine stalls. A test adds that to an upper bound on a time.
-pub(crate) struct Stalls {
-    /// Dropping it ends the thread.
-    running: Sender<()>,
-    thread: JoinHandle<Duration>,
-}
-
-impl Stalls {
-    pub(crate) fn measure() -> Self {
-        const TICK: Duration = Duration::from_millis(10);
-        // A tick that takes longer than this has met a stall.
-        const STALL: Duration = Duration::from_millis(100);
-        let (running, ended) = channel();
-        let mut last = SystemClock.now();
-        let thread = thread::spawn(move || {
-            let (mut stalled, mut is_running) = (Duration::ZERO, true);
-            while is_running {
-                is_running = ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout);
-                let tick = SystemClock.now().saturating_since(last);
-                last = last + tick;
-                stalled += if tick > STALL { tick } else { Duration::ZERO };
-            }
-            stalled
-        });
-        Self { running, thread }
-    }
-
-    pub(crate) fn total(self) -> Duration {
-        drop(self.running);
-        self.thread.join().unwrap()
-    }
-}
-
-/// As [`timed`], less the time for which the machine has stalled. It is for upper bounds only.
-pub(crate) async fn timed_without_stalls<T>(future: impl Future<Output = T>) -> (Duration, T) {
-    let stalls = Stalls::measure();
-    let (took, output) = timed(future).await;
-    (took.saturating_sub(stalls.total()), output)
-}
 
 /// Blocks this thread until the guard has been renewed twice. Fails if it is lost first.
 #[track_caller]
