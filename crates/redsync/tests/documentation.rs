@@ -9,11 +9,11 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 #[test]
 fn every_test_that_the_safety_page_names_exists() {
     let code = files(&Path::new(ROOT).join("crates"), "rs").iter().map(read).collect::<String>();
-    let page = read(Path::new(ROOT).join("docs/safety-tests.md"));
+    let page = read(Path::new(ROOT).join("docs/internals/safety-tests.md"));
     let tests: Vec<&str> = quoted(&page).filter(|text| is_test_name(text)).collect();
     assert!(tests.len() > 80, "the page names only {} tests", tests.len());
     let missing: Vec<_> = tests.iter().filter(|name| !code.contains(&format!("fn {name}("))).collect();
-    assert!(missing.is_empty(), "docs/safety-tests.md names missing tests: {missing:#?}");
+    assert!(missing.is_empty(), "docs/internals/safety-tests.md names missing tests: {missing:#?}");
 }
 
 #[test]
