@@ -8,8 +8,8 @@ mod readme {}
 #[doc = include_str!("../../../docs/which-lock.md")]
 mod which_lock {}
 
-#[doc = include_str!("../../../docs/coming-from-rslock.md")]
-mod coming_from_rslock {}
+#[doc = include_str!("../../../docs/other-libraries.md")]
+mod other_libraries {}
 
 #[doc = include_str!("../../../docs/leader-election.md")]
 mod leader_election {}
