@@ -40,7 +40,7 @@ end
 -- Readers share a lease with this value, READERS in lib/readers.lua.
 local is_read = holder == '0000000000000000000000000000000000000000@readers'
 -- Fast path for the most frequent request: one token enters, and another has the lease. It precedes the other includes, because
--- defining their functions costs the server a fifth of this request (docs/decisions.md#fast-paths).
+-- defining their functions costs the server a fifth of this request (docs/internals/decisions.md#fast-paths).
 if now and holder and not is_read and #ARGV == 8 and holder ~= ARGV[3] then
   join(3)
   -- Another program may keep a longer value under this name. No token is longer.

@@ -12,7 +12,7 @@
 
 -- Fast path for the most frequent release: this token has the lease, and the queue is empty. It precedes the includes, because
 -- defining their functions costs the server more than this release does. Without the fast path, a lock and an unlock take up to
--- 89 % more of the server's time; with the same check after the includes, up to 19 % more (docs/decisions.md#fast-paths).
+-- 89 % more of the server's time; with the same check after the includes, up to 19 % more (docs/internals/decisions.md#fast-paths).
 local call, lease = redis.call, KEYS[1]
 local holder = call('GET', lease)
 if holder == ARGV[1] and call('ZCARD', KEYS[2]) == 0 then
