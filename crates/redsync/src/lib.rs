@@ -85,7 +85,6 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-mod admin;
 #[cfg(test)]
 mod auto_traits;
 #[cfg(feature = "blocking")]
@@ -100,13 +99,10 @@ mod fork;
 #[cfg(test)]
 mod fuzz;
 pub mod inspect;
-mod lock;
 pub mod node;
 mod options;
-mod primitives;
 #[cfg(feature = "redis")]
 pub mod redis;
-mod redsync;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis nodes have connections"))]
 mod residents;
 mod runtime;
@@ -116,6 +112,17 @@ mod sys;
 mod tokens;
 mod wait;
 mod witness;
+
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+mod redsync;
+
+mod lock;
+
+mod primitives;
+
+mod shutdown;
+
+mod admin;
 
 use redsync_proto as protocol;
 

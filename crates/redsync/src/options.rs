@@ -133,38 +133,9 @@ impl Default for LockOptions {
 /// Generates the setters for `$carrier`. `$options` is the path of fields that leads to its [`LockOptions`].
 macro_rules! option_methods {
     ([$($parameter:ident)?] $carrier:ty, $($options:ident).*) => {
+        /// # Lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
         impl $(<$parameter>)? $carrier {
-            /// How long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
-            ///
-            /// If a holder crashes, the lock is free after this time, unless there is a [`lock_delay`](Self::lock_delay). All
-            /// clients of a lock should use the same expiry; see [`restart_guard`](Self::restart_guard).
-            ///
-            /// Go's redsync: `WithExpiry`, `SetExpiry`.
-            #[must_use]
-            pub fn expiry(mut self, expiry: std::time::Duration) -> Self {
-                self $(.$options)* .expiry = expiry;
-                self
-            }
-
-            /// How much longer than its expiry a lock stays closed if its holder **loses** it: through a crash, a suspended machine or
-            /// a broken network. Default: 0. The lock also stays closed for this long after a `run` whose future was
-            /// dropped. After any other release, the next client gets the lock at once.
-            ///
-            /// Use it if the lock protects something that cannot compare [fences](crate::Fence): mail, a printer, another company's
-            /// interface. Requests that a lost holder has sent then have this time to arrive, or to time out. Choose more than the
-            /// longest timeout of such a request. **Do not** use it in place of fences where the resource can compare them: a
-            /// process may be paused for longer than any delay.
-            ///
-            /// The nodes keep each lease for the expiry plus the delay, and the client trusts it for the expiry only. So after
-            /// each crash, waiters also wait for the delay. [`max_expiry`](crate::Builder::max_expiry) must be at least the sum
-            /// of both.
-            #[must_use]
-            pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
-                self $(.$options)* .lock_delay = Some(delay);
-                self
-            }
-
             /// How long `lock` waits for a lock that is taken, and in which way: a [`Duration`](std::time::Duration), or a
             /// [`Wait`](crate::Wait). Default: in the queue, for as long as it takes.
             ///
@@ -175,12 +146,15 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether guards renew themselves in the background, each time a third of the expiry has passed.
-            /// Default: on. If off, a guard lasts for its expiry unless the caller [extends](crate::Guard::extend) it, as in
-            /// Go's redsync.
+            /// How long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
+            ///
+            /// If a holder crashes, the lock is free after this time, unless there is a [`lock_delay`](Self::lock_delay). All
+            /// clients of a lock should use the same expiry; see [`restart_guard`](Self::restart_guard).
+            ///
+            /// Go's redsync: `WithExpiry`, `SetExpiry`.
             #[must_use]
-            pub fn renew(mut self, renew: bool) -> Self {
-                self $(.$options)* .renew = renew;
+            pub fn expiry(mut self, expiry: std::time::Duration) -> Self {
+                self $(.$options)* .expiry = expiry;
                 self
             }
 
@@ -214,16 +188,6 @@ macro_rules! option_methods {
                 self
             }
 
-            /// A function that is called when a guard is lost, right after [`Guard::lost`](crate::Guard::lost) completes. It is
-            /// called once for each lost guard, and not when a guard is released.
-            ///
-            /// **It must not block.** It runs in the background, and the functions of other guards wait for it.
-            #[must_use]
-            pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
-                self $(.$options)* .on_lost = Some($crate::options::OnLost::new(function));
-                self
-            }
-
             /// The label that tells people who holds the lock. It is part of each token: 1 to 128 bytes, printable, without
             /// blanks. Default: `host:pid`.
             #[must_use]
@@ -240,6 +204,47 @@ macro_rules! option_methods {
             #[must_use]
             pub fn payload(mut self, text: impl Into<String>) -> Self {
                 self $(.$options)* .payload = Some(text.into());
+                self
+            }
+
+            /// A function that is called when a guard is lost, right after [`Guard::lost`](crate::Guard::lost) completes. It is
+            /// called once for each lost guard, and not when a guard is released.
+            ///
+            /// **It must not block.** It runs in the background, and the functions of other guards wait for it.
+            #[must_use]
+            pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
+                self $(.$options)* .on_lost = Some($crate::options::OnLost::new(function));
+                self
+            }
+
+            /// Whether guards renew themselves in the background, each time a third of the expiry has passed.
+            /// Default: on. If off, a guard lasts for its expiry unless the caller [extends](crate::Guard::extend) it, as in
+            /// Go's redsync.
+            #[must_use]
+            pub fn renew(mut self, renew: bool) -> Self {
+                self $(.$options)* .renew = renew;
+                self
+            }
+        }
+
+        /// # Rare lock options
+        #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
+        impl $(<$parameter>)? $carrier {
+            /// How much longer than its expiry a lock stays closed if its holder **loses** it: through a crash, a suspended machine or
+            /// a broken network. Default: 0. The lock also stays closed for this long after a `run` whose future was
+            /// dropped. After any other release, the next client gets the lock at once.
+            ///
+            /// Use it if the lock protects something that cannot compare [fences](crate::Fence): mail, a printer, another company's
+            /// interface. Requests that a lost holder has sent then have this time to arrive, or to time out. Choose more than the
+            /// longest timeout of such a request. **Do not** use it in place of fences where the resource can compare them: a
+            /// process may be paused for longer than any delay.
+            ///
+            /// The nodes keep each lease for the expiry plus the delay, and the client trusts it for the expiry only. So after
+            /// each crash, waiters also wait for the delay. [`max_expiry`](crate::Builder::max_expiry) must be at least the sum
+            /// of both.
+            #[must_use]
+            pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
+                self $(.$options)* .lock_delay = Some(delay);
                 self
             }
 

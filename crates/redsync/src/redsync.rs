@@ -39,22 +39,8 @@ pub struct Redsync {
     pub(crate) waiters: Arc<Waiters>,
 }
 
+/// # Connecting
 impl Redsync {
-    /// The time-out of a read-only request, such as those of `inspect` and `list`.
-    pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-
-    /// How long a shutdown may take.
-    const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-    /// How long a shutdown waits for guards to be dropped. An aborted task drops its guards shortly after `abort` returns.
-    const ABORT_GRACE: Duration = Duration::from_millis(250);
-
-    /// Once a majority has identified itself, the other nodes get this multiple of the time that it took, within the bounds
-    /// below. Healthy nodes usually have similar latencies.
-    const IDENTIFY_GRACE_FACTOR: u32 = 2;
-    const MIN_IDENTIFY_GRACE: Duration = Duration::from_millis(8);
-    const MAX_IDENTIFY_GRACE: Duration = Duration::from_millis(250);
-
     /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks that a majority answers, and that no server is listed twice.
     ///
     /// | URL | node |
@@ -89,6 +75,23 @@ impl Redsync {
         Self::builder().urls(urls).connect().await
     }
 
+    /// A [`Builder`], for nodes of several kinds, another clock, or options for all locks.
+    pub fn builder() -> Builder {
+        Builder {
+            nodes: Vec::new(),
+            clock: None,
+            options: LockOptions::new(),
+            expiry: None,
+            owner: None,
+            prefix: String::new(),
+            restart_guard: None,
+            max_expiry: None,
+            confirm_grants: false,
+            #[cfg(feature = "redis")]
+            credentials: None,
+        }
+    }
+
     /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own type. Go's redsync: `New(pools...)`.
     ///
     /// It connects to no node; [`check_nodes`](Redsync::check_nodes) does.
@@ -107,28 +110,6 @@ impl Redsync {
     /// [`Error::InvalidOption`] if there are no nodes. [`Error::DuplicateNode`] if two have the same name.
     pub fn new(nodes: impl IntoNodes) -> Result<Self, Error> {
         Self::builder().nodes(nodes).build()
-    }
-
-    /// A [`Builder`], for nodes of several kinds, another clock, or options for all locks.
-    pub fn builder() -> Builder {
-        Builder {
-            nodes: Vec::new(),
-            clock: None,
-            options: LockOptions::new(),
-            expiry: None,
-            owner: None,
-            prefix: String::new(),
-            restart_guard: None,
-            max_expiry: None,
-            confirm_grants: false,
-            #[cfg(feature = "redis")]
-            credentials: None,
-        }
-    }
-
-    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option themselves.
-    pub fn has_restart_guard(&self) -> bool {
-        self.engine.defaults.restart_guard == Some(true)
     }
 
     /// Connects to the nodes. Checks that a majority answers, and that no server is listed twice.
@@ -173,62 +154,17 @@ impl Redsync {
         }
         Ok(())
     }
+}
 
-    /// Waits until background tasks have released the leases of all dropped guards and cancelled attempts, for `within` at most.
-    /// Returns true if they have finished.
-    ///
-    /// Call it before [`std::process::exit`], or to choose how long the program waits for these releases at its end. The end of
-    /// `main` also waits for them, unless this call has timed out: up to 400 ms after the last reply, and 3 s in all.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. The work goes on as long as the runtime does.
-    pub async fn drain(&self, within: Duration) -> bool {
-        let end = self.engine.clock.now() + within;
-        let is_done = until(&*self.engine.clock, Some(end), self.engine.tasks.drain()).await.is_some();
-        if !is_done {
-            self.engine.rescues.set_given_up(true);
-        }
-        is_done
-    }
+impl Redsync {
+    /// The time-out of a read-only request, such as those of `inspect` and `list`.
+    pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes when all dropped guards
-    /// and cancelled attempts are released, or after 5 s. Returns true if all is done, and no guard is alive.
-    ///
-    /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for their guards.
-    ///
-    /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking), is renewed until that
-    /// thread returns. Its [`LostSignal`](crate::LostSignal) ends within one expiry, so that the thread stops.
-    ///
-    /// Other guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until). They can be extended and
-    /// unlocked. A program need not call this: the background ends by itself after the last `Redsync`, `Mutex` and `Guard` are
-    /// dropped.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. The shutdown goes on.
-    pub async fn shutdown(&self) -> bool {
-        self.engine.renewer.shut_down();
-        self.waiters.wake_all();
-        // Uses the system clock, because a test's clock may be paused.
-        let grace_end = SystemClock.now() + Self::ABORT_GRACE;
-        while self.engine.renewer.guards() > 0 && SystemClock.now() < grace_end {
-            SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(1)).await;
-        }
-        let guards = self.engine.renewer.guards();
-        if guards > 0 {
-            tracing::warn!(
-                guards,
-                "redsync is shut down while guards are alive; they are renewed no more, except under blocking work",
-            );
-        }
-        let end = self.engine.clock.now() + Self::SHUTDOWN_TIMEOUT;
-        let done = async {
-            self.engine.renewer.drain().await;
-            self.engine.tasks.drain().await;
-        };
-        until(&*self.engine.clock, Some(end), done).await.is_some() && guards == 0
-    }
+    /// Once a majority has identified itself, the other nodes get this multiple of the time that it took, within the bounds
+    /// below. Healthy nodes usually have similar latencies.
+    const IDENTIFY_GRACE_FACTOR: u32 = 2;
+    const MIN_IDENTIFY_GRACE: Duration = Duration::from_millis(8);
+    const MAX_IDENTIFY_GRACE: Duration = Duration::from_millis(250);
 
     /// Moves all background work to `runtime`.
     #[cfg(feature = "blocking")]
@@ -299,10 +235,8 @@ impl fmt::Debug for NodeSource {
     }
 }
 
+/// # Connecting
 impl Builder {
-    /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
-    pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
-
     /// Adds the nodes with these URLs; see [`Redsync::connect`].
     pub fn urls<U>(mut self, urls: impl IntoUrls<U>) -> Self {
         self.nodes.extend(urls.into_urls().into_iter().map(NodeSource::Url));
@@ -312,129 +246,6 @@ impl Builder {
     /// Adds a node, or an array or `Vec` of nodes. Call it again for nodes of another type.
     pub fn nodes(mut self, nodes: impl IntoNodes) -> Self {
         self.nodes.extend(nodes.into_nodes().into_iter().map(NodeSource::Node));
-        self
-    }
-
-    /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls), overriding those in the URLs.
-    /// Use it for passwords that rotate, and for access tokens of a cloud's identity service. Sentinels keep the login of the
-    /// URL.
-    ///
-    /// `credentials` receives the node's name, as messages show it. The client calls it for each new connection, and once a second for each
-    /// open one, which logs in again when the result changes. So return a cached token until it is about to expire. If the function fails,
-    /// or the server refuses its result, the client goes on with the credentials that worked last.
-    ///
-    /// ```no_run
-    /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
-    /// # async fn example() -> Result<(), redsync::Error> {
-    /// use redsync::Redsync;
-    /// use redsync::redis::Credentials;
-    ///
-    /// let redsync = Redsync::builder()
-    ///     .urls(["redis://127.0.0.1"])
-    ///     .credentials(|_node| async { Ok(Credentials::new("billing", cached_token().await?)) })
-    ///     .connect()
-    ///     .await?;
-    /// # Ok(()) }
-    /// ```
-    #[cfg(feature = "redis")]
-    pub fn credentials<F>(mut self, credentials: impl Fn(String) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
-    {
-        self.credentials = Some(CredentialsFn::new(credentials));
-        self
-    }
-
-    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for tests.
-    ///
-    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the details.
-    pub fn clock(mut self, clock: impl Clock) -> Self {
-        self.clock = Some(Arc::new(clock));
-        self
-    }
-
-    /// The options that all locks of this client start with. Each lock may change them, and its
-    /// [`with`](crate::Mutex::with) replaces them all.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// use std::time::Duration;
-    /// use redsync::{LockOptions, Redsync};
-    ///
-    /// let options = LockOptions::new().wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
-    /// let redsync = Redsync::builder().urls("memory:").lock_options(options).connect().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also limits a
-    /// campaign or a leader, unless the election sets its own.
-    pub fn lock_options(mut self, options: LockOptions) -> Self {
-        self.options = options;
-        self
-    }
-
-    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of that in
-    /// [`lock_options`](Self::lock_options). Default: 8 s.
-    pub fn expiry(mut self, expiry: Duration) -> Self {
-        self.expiry = Some(expiry);
-        self
-    }
-
-    /// The label that tells people who holds a lock, for all locks; see [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
-    pub fn owner(mut self, label: impl Into<String>) -> Self {
-        self.owner = Some(label.into());
-        self
-    }
-
-    /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
-    ///
-    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key is the prefix and then its
-    /// name, with nothing between them. So another library, or a client without a prefix, shares the lock under that whole name.
-    ///
-    /// Names in this API never include the prefix: not those that you pass, nor those in guards, [leases](crate::Lease),
-    /// listings, errors and events. So a client needs the same prefix to adopt a lease. [`Redsync::list`] shows only the locks
-    /// with the prefix.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// use redsync::Redsync;
-    ///
-    /// let redsync = Redsync::builder().urls(["memory:"]).prefix("lock:").connect().await?;
-    /// let guard = redsync.mutex("orders:42").lock().await?; // the key is lock:orders:42
-    /// assert_eq!(guard.name().as_str(), "orders:42");
-    /// # guard.unlock().await
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = prefix.into();
-        self
-    }
-
-    /// Whether restarted nodes must wait before they vote, for locks that do not set this option themselves; see
-    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and if a node can fail over.
-    pub fn restart_guard(mut self, guard: bool) -> Self {
-        self.restart_guard = Some(guard);
-        self
-    }
-
-    /// The longest expiry that any client of these locks uses. Set it to the same value in all clients. Default: 10 s if a node
-    /// can fail over, as with Sentinel, and otherwise the expiry of each lock.
-    ///
-    /// After a failover or a restart, a server may have forgotten another holder. So its votes do not count for `max_expiry`,
-    /// plus the time for which a former primary may still grant locks. While the restart guard is on, a longer expiry is an
-    /// error.
-    pub fn max_expiry(mut self, expiry: Duration) -> Self {
-        self.max_expiry = Some(expiry);
-        self
-    }
-
-    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option themselves; see
-    /// [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
-    pub fn confirm_grants(mut self, confirm: bool) -> Self {
-        self.confirm_grants = confirm;
         self
     }
 
@@ -538,6 +349,138 @@ impl Builder {
         };
         let engine = Arc::new(engine);
         Ok(Redsync { waiters: Waiters::new(Arc::clone(&engine)), engine })
+    }
+}
+
+/// # Options
+impl Builder {
+    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of that in
+    /// [`lock_options`](Self::lock_options). Default: 8 s.
+    pub fn expiry(mut self, expiry: Duration) -> Self {
+        self.expiry = Some(expiry);
+        self
+    }
+
+    /// The label that tells people who holds a lock, for all locks; see [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.owner = Some(label.into());
+        self
+    }
+
+    /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
+    ///
+    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key is the prefix and then its
+    /// name, with nothing between them. So another library, or a client without a prefix, shares the lock under that whole name.
+    ///
+    /// Names in this API never include the prefix: not those that you pass, nor those in guards, [leases](crate::Lease),
+    /// listings, errors and events. So a client needs the same prefix to adopt a lease. [`Redsync::list`] shows only the locks
+    /// with the prefix.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use redsync::Redsync;
+    ///
+    /// let redsync = Redsync::builder().urls(["memory:"]).prefix("lock:").connect().await?;
+    /// let guard = redsync.mutex("orders:42").lock().await?; // the key is lock:orders:42
+    /// assert_eq!(guard.name().as_str(), "orders:42");
+    /// # guard.unlock().await
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
+    /// The options that all locks of this client start with. Each lock may change them, and its
+    /// [`with`](crate::Mutex::with) replaces them all.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use std::time::Duration;
+    /// use redsync::{LockOptions, Redsync};
+    ///
+    /// let options = LockOptions::new().wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
+    /// let redsync = Redsync::builder().urls("memory:").lock_options(options).connect().await?;
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also limits a
+    /// campaign or a leader, unless the election sets its own.
+    pub fn lock_options(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls), overriding those in the URLs.
+    /// Use it for passwords that rotate, and for access tokens of a cloud's identity service. Sentinels keep the login of the
+    /// URL.
+    ///
+    /// `credentials` receives the node's name, as messages show it. The client calls it for each new connection, and once a second for each
+    /// open one, which logs in again when the result changes. So return a cached token until it is about to expire. If the function fails,
+    /// or the server refuses its result, the client goes on with the credentials that worked last.
+    ///
+    /// ```no_run
+    /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
+    /// # async fn example() -> Result<(), redsync::Error> {
+    /// use redsync::Redsync;
+    /// use redsync::redis::Credentials;
+    ///
+    /// let redsync = Redsync::builder()
+    ///     .urls(["redis://127.0.0.1"])
+    ///     .credentials(|_node| async { Ok(Credentials::new("billing", cached_token().await?)) })
+    ///     .connect()
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "redis")]
+    pub fn credentials<F>(mut self, credentials: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        self.credentials = Some(CredentialsFn::new(credentials));
+        self
+    }
+}
+
+/// # Rare options
+impl Builder {
+    /// The longest expiry that any client of these locks uses. Set it to the same value in all clients. Default: 10 s if a node
+    /// can fail over, as with Sentinel, and otherwise the expiry of each lock.
+    ///
+    /// After a failover or a restart, a server may have forgotten another holder. So its votes do not count for `max_expiry`,
+    /// plus the time for which a former primary may still grant locks. While the restart guard is on, a longer expiry is an
+    /// error.
+    pub fn max_expiry(mut self, expiry: Duration) -> Self {
+        self.max_expiry = Some(expiry);
+        self
+    }
+
+    /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
+    pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
+
+    /// Whether restarted nodes must wait before they vote, for locks that do not set this option themselves; see
+    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and if a node can fail over.
+    pub fn restart_guard(mut self, guard: bool) -> Self {
+        self.restart_guard = Some(guard);
+        self
+    }
+
+    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option themselves; see
+    /// [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
+    pub fn confirm_grants(mut self, confirm: bool) -> Self {
+        self.confirm_grants = confirm;
+        self
+    }
+
+    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for tests.
+    ///
+    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the details.
+    pub fn clock(mut self, clock: impl Clock) -> Self {
+        self.clock = Some(Arc::new(clock));
+        self
     }
 }
 

@@ -23,6 +23,7 @@ use crate::{InvalidOption, Quorum, Ticket};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(u64);
 
+/// # Converting to and from numbers
 impl Fence {
     /// The smallest.
     pub const MIN: Self = Self(1);
@@ -30,8 +31,15 @@ impl Fence {
     /// The largest. A node whose counter has reached it grants no more fences for that lock.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// How far a proposal may take a node's counter ahead of the node's clock.
-    const LEEWAY: Duration = Duration::from_secs(1);
+    /// Its number.
+    pub const fn as_u64(self) -> u64 {
+        self.0
+    }
+
+    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no fence is above 2⁵³ − 1.
+    pub const fn as_i64(self) -> i64 {
+        self.0.cast_signed()
+    }
 
     /// The fence of this number.
     ///
@@ -44,16 +52,12 @@ impl Fence {
             _ => Err(InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"))),
         }
     }
+}
 
-    /// Its number.
-    pub const fn as_u64(self) -> u64 {
-        self.0
-    }
-
-    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no fence is above 2⁵³ − 1.
-    pub const fn as_i64(self) -> i64 {
-        self.0.cast_signed()
-    }
+/// # For implementing a store
+impl Fence {
+    /// How far a proposal may take a node's counter ahead of the node's clock.
+    const LEEWAY: Duration = Duration::from_secs(1);
 
     /// Returns a node's counter after it grants a lease. `counter` is its value before, if there was one, and `proposal` is the
     /// client's proposal. The node's clock shows `micros` microseconds since 1970. `None` if the counter has reached

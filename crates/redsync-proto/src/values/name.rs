@@ -55,6 +55,8 @@ impl LockName {
     }
 }
 
+/// # For implementing a store or a client
+///
 /// The locks of the semaphore with this name. All their keys have the same hash tag.
 impl LockName {
     /// The lock of slot `number`, from 0 on.
@@ -108,7 +110,7 @@ impl LockName {
     }
 }
 
-/// The names under which nodes keep the locks of a client with a prefix.
+// The names under which nodes keep the locks of a client with a prefix.
 impl LockName {
     /// `prefix` and this name. For a lock of a semaphore, the prefix comes before the semaphore's name.
     ///
@@ -138,7 +140,7 @@ impl LockName {
     }
 }
 
-/// The leases that ask a holder to release its lock.
+// The leases that ask a holder to release its lock.
 impl LockName {
     /// The name of the request to the holder of this lock whose token has this hash.
     ///

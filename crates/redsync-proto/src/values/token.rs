@@ -20,10 +20,50 @@ use crate::InvalidOption;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(Arc<str>);
 
+/// # Reading a token
 impl Token {
     /// The longest token, in bytes.
     pub const MAX_BYTES: usize = 512;
 
+    /// The token's text, as the server keeps it.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The owner's label, if the token has one.
+    pub fn owner(&self) -> Option<&str> {
+        owner_in(&self.0)
+    }
+
+    /// True if the token belongs to a reader, which shares the lock with other readers.
+    pub fn is_shared(&self) -> bool {
+        is_shared(&self.0)
+    }
+
+    /// Takes `text` as a token: one of your own making, or one made elsewhere.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] when it is empty, longer than [`Token::MAX_BYTES`] or [`Token::READERS`].
+    pub fn from_text(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
+        let text = text.as_ref();
+        match text.len() {
+            0 => Err(InvalidOption::new("token", "it is empty, as a key that nobody owns would be")),
+            bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
+                "token",
+                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
+            )),
+            _ if text == Self::READERS => Err(InvalidOption::new(
+                "token",
+                "it stands for all readers of a lock; each reader has its own",
+            )),
+            _ => Ok(Self(text.into())),
+        }
+    }
+}
+
+/// # For implementing a store or a client
+impl Token {
     /// How many random bytes a token has.
     pub const RANDOM_BYTES: usize = 20;
 
@@ -83,46 +123,10 @@ impl Token {
         Self(text.into())
     }
 
-    /// Takes `text` as a token: one of your own making, or one made elsewhere.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidOption`] when it is empty, longer than [`Token::MAX_BYTES`] or [`Token::READERS`].
-    pub fn from_text(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
-        let text = text.as_ref();
-        match text.len() {
-            0 => Err(InvalidOption::new("token", "it is empty, as a key that nobody owns would be")),
-            bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
-                "token",
-                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
-            )),
-            _ if text == Self::READERS => Err(InvalidOption::new(
-                "token",
-                "it stands for all readers of a lock; each reader has its own",
-            )),
-            _ => Ok(Self(text.into())),
-        }
-    }
-
-    /// The token's text, as the server keeps it.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    /// The owner's label, if the token has one.
-    pub fn owner(&self) -> Option<&str> {
-        owner_in(&self.0)
-    }
-
     /// The same token with `payload` at its end.
     #[must_use]
     pub fn with_payload(&self, payload: &Payload) -> Self {
         Self(format!("{} {}", self.0, payload.0).into())
-    }
-
-    /// True if the token belongs to a reader, which shares the lock with other readers.
-    pub fn is_shared(&self) -> bool {
-        is_shared(&self.0)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::node::{Claim, Holder, IfFree, TimeLeft};
 use crate::options::LockOptions;
 use crate::protocol::{Expiry, Fence, InvalidOption, Proposal, Token};
 
+/// # Ending another client's lock
 impl Mutex {
     /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the lock. `reason` is for people:
     /// up to 256 bytes without control characters, or empty. If readers hold the lock, the request goes to all current

@@ -11,6 +11,7 @@ use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
 use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum};
 use crate::redsync::Redsync;
 
+/// # Inspecting locks and nodes
 impl Redsync {
     /// Reads the state of the lock called `name` without taking it: its holder, its waiters, and each node's reply.
     ///
@@ -77,6 +78,11 @@ impl Redsync {
             answer.unwrap_or_default().into_iter().map(named)
         });
         Ok((warnings.collect(), is_complete))
+    }
+
+    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option themselves.
+    pub fn has_restart_guard(&self) -> bool {
+        self.engine.defaults.restart_guard == Some(true)
     }
 }
 

@@ -62,6 +62,7 @@ impl Listing {
     }
 }
 
+/// # Listing locks
 impl Redsync {
     /// Lists the held locks that match `search`, without taking any. A Redis server is read with `SCAN`, in small steps.
     ///

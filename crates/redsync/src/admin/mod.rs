@@ -1,5 +1,8 @@
-//! Operations on other clients' locks: inspecting one, listing all, and requesting or forcing a release.
+//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting or forcing a release.
 
-pub(crate) mod force;
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
 pub(crate) mod inspect;
 pub(crate) mod list;
+
+mod adopt;
+pub(crate) mod force;

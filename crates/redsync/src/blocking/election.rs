@@ -35,8 +35,7 @@ pub struct Election {
     thread: Arc<RuntimeThread>,
 }
 
-option_methods!([] Election, election.mutex.options);
-
+/// # Leader election
 impl Redsync {
     /// The election called `name`; see [`redsync::Redsync::election`](crate::Redsync::election).
     pub fn election(&self, name: impl AsRef<str>) -> Election {
@@ -44,20 +43,8 @@ impl Redsync {
     }
 }
 
+/// # Leading
 impl Election {
-    /// The same election with `options` in place of all its options.
-    #[must_use]
-    pub fn with(self, options: LockOptions) -> Self {
-        Self { election: self.election.with(options), ..self }
-    }
-
-    /// Waits until this candidate leads; see [`redsync::Election::campaign`](crate::Election::campaign).
-    pub fn campaign(&self) -> Result<Leadership, Error> {
-        let election = self.election.clone();
-        let leadership = self.thread.wait_for(async move { election.campaign().await })?;
-        Ok(Leadership::of(leadership, &self.thread))
-    }
-
     /// Calls `work` when this candidate leads, and returns its result; see [`redsync::Election::lead`](crate::Election::lead).
     ///
     /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short steps, and return once the leadership is
@@ -94,9 +81,30 @@ impl Election {
         }
     }
 
+    /// Waits until this candidate leads; see [`redsync::Election::campaign`](crate::Election::campaign).
+    pub fn campaign(&self) -> Result<Leadership, Error> {
+        let election = self.election.clone();
+        let leadership = self.thread.wait_for(async move { election.campaign().await })?;
+        Ok(Leadership::of(leadership, &self.thread))
+    }
+}
+
+/// # Learning who leads
+impl Election {
     /// An [`Observer`], which reports who leads.
     pub fn observe(&self) -> Observer {
         Observer { observer: self.election.observe(), thread: Arc::clone(&self.thread) }
+    }
+}
+
+option_methods!([] Election, election.mutex.options);
+
+/// # All options at once
+impl Election {
+    /// The same election with `options` in place of all its options.
+    #[must_use]
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { election: self.election.with(options), ..self }
     }
 }
 
@@ -118,20 +126,13 @@ impl Leadership {
     fn of(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
         Self { guard: Guard::of(won.guard, thread), stop: won.stop }
     }
+}
 
+/// # While leading
+impl Leadership {
     /// The number of this term; see [`redsync::Leadership::term`](crate::Leadership::term).
     pub const fn term(&self) -> Fence {
         self.guard.fence()
-    }
-
-    /// The lock behind the leadership.
-    pub const fn guard(&self) -> &Guard<Fence> {
-        &self.guard
-    }
-
-    /// Runs `work` on this thread; see [`Guard::run`].
-    pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        self.guard.run(work)
     }
 
     /// Waits up to `within` for the `stop` of [`Election::lead_until`], and returns true if it has come. The
@@ -147,6 +148,19 @@ impl Leadership {
         // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
         let _ = self.resign();
         Ok(output)
+    }
+
+    /// The lock behind the leadership.
+    pub const fn guard(&self) -> &Guard<Fence> {
+        &self.guard
+    }
+}
+
+/// # After `campaign`
+impl Leadership {
+    /// Runs `work` on this thread; see [`Guard::run`].
+    pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
+        self.guard.run(work)
     }
 
     /// Ends the leadership; see [`redsync::Leadership::resign`](crate::Leadership::resign).

@@ -17,6 +17,7 @@ use crate::primitives::guards::{Guards as AsyncGuards, LostSignals, any, guards_
 use crate::primitives::lock_all::LockAll as AsyncLockAll;
 use crate::protocol::{Fence, Instant};
 
+/// # Several locks at once
 impl Redsync {
     /// The locks called `names`, to hold all of them at once; see [`redsync::Redsync::lock_all`](crate::Redsync::lock_all).
     ///
@@ -41,8 +42,7 @@ pub struct LockAll<F = ()> {
     thread: Arc<RuntimeThread>,
 }
 
-option_methods!([F] LockAll<F>, locks.options);
-
+/// # Running work under the locks
 impl LockAll {
     /// Acquires all locks, calls `work`, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
@@ -53,13 +53,9 @@ impl LockAll {
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?.map(|held| held.run_and_release(work)).transpose()
     }
-
-    /// The same locks, with a [`Fence`] for each; see [`redsync::LockAll::fenced`](crate::LockAll::fenced).
-    pub fn fenced(self) -> LockAll<Fence> {
-        LockAll { locks: self.locks.fenced(), thread: self.thread }
-    }
 }
 
+/// # Running work with fences
 impl LockAll<Fence> {
     /// Acquires all locks, calls `work` with the fence of each name, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T) -> Result<T, Error> {
@@ -75,14 +71,8 @@ impl LockAll<Fence> {
     }
 }
 
+/// # Getting guards
 impl<F: MaybeFence> LockAll<F> {
-    /// The same locks with `options` in place of all their options.
-    #[must_use]
-    pub fn with(mut self, options: LockOptions) -> Self {
-        self.locks = self.locks.with(options);
-        self
-    }
-
     /// Acquires all locks, and waits for them as the options say; see [`redsync::LockAll::lock`](crate::LockAll::lock).
     pub fn lock(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
@@ -102,6 +92,26 @@ impl<F: MaybeFence> LockAll<F> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.try_lock().await })?;
         Ok(guards.map(|guards| Guards::of(guards, &self.thread)))
+    }
+}
+
+/// # Fencing
+impl LockAll {
+    /// The same locks, with a [`Fence`] for each; see [`redsync::LockAll::fenced`](crate::LockAll::fenced).
+    pub fn fenced(self) -> LockAll<Fence> {
+        LockAll { locks: self.locks.fenced(), thread: self.thread }
+    }
+}
+
+option_methods!([F] LockAll<F>, locks.options);
+
+/// # All options at once
+impl<F: MaybeFence> LockAll<F> {
+    /// The same locks with `options` in place of all their options.
+    #[must_use]
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.locks = self.locks.with(options);
+        self
     }
 }
 

@@ -15,10 +15,14 @@
 //! # Ok(()) }
 //! ```
 
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+mod client;
+mod rw_mutex;
+
+mod once;
+
 mod election;
 mod lock_all;
-mod once;
-mod rw_mutex;
 mod semaphore;
 
 use std::convert::Infallible;
@@ -48,11 +52,11 @@ use crate::lock::lease::Lease;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex as AsyncMutex;
 use crate::lock::release_request::{ReleaseRequest, release_requested};
-use crate::node::{Holder, IntoNodes, IntoUrls, Search};
+use crate::node::{Holder, Search};
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::stop::Stop;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
-use crate::redsync::{Builder, Redsync as AsyncRedsync};
+use crate::redsync::Redsync as AsyncRedsync;
 
 /// Locks on one node, or on several independent nodes. The blocking form of [`redsync::Redsync`](crate::Redsync).
 ///
@@ -64,58 +68,12 @@ pub struct Redsync {
     thread: Arc<RuntimeThread>,
 }
 
+/// # Shutting down
 impl Redsync {
-    /// Connects to the nodes with these URLs; see [`redsync::Redsync::connect`](crate::Redsync::connect).
-    ///
-    /// # Errors
-    ///
-    /// As there, and [`Error::Runtime`] if the thread does not start.
-    pub fn connect<U>(urls: impl IntoUrls<U>) -> Result<Self, Error> {
-        let redsync = Self::build(AsyncRedsync::builder().urls(urls))?;
-        redsync.check_nodes()?;
-        Ok(redsync)
-    }
-
-    /// Creates a client on `nodes`, without connecting; see [`redsync::Redsync::new`](crate::Redsync::new).
-    ///
-    /// # Errors
-    ///
-    /// As there, and [`Error::Runtime`] if the thread does not start.
-    pub fn new(nodes: impl IntoNodes) -> Result<Self, Error> {
-        Self::build(AsyncRedsync::builder().nodes(nodes))
-    }
-
-    /// Builds what `builder` describes, in blocking form. It connects to no node; [`check_nodes`](Self::check_nodes) does.
-    ///
-    /// # Errors
-    ///
-    /// As [`Builder::build`], and [`Error::Runtime`] if the thread does not start.
-    pub fn build(builder: Builder) -> Result<Self, Error> {
-        let redsync = builder.for_another_runtime().build()?;
-        let thread = RuntimeThread::start(redsync.clone())?;
-        Ok(Self { redsync, thread: Arc::new(thread) })
-    }
-
-    /// The lock called `name`; see [`redsync::Redsync::mutex`](crate::Redsync::mutex).
-    pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex { mutex: self.redsync.mutex(name), thread: Arc::clone(&self.thread) }
-    }
-
-    /// Takes over a held lock; see [`redsync::Redsync::adopt`](crate::Redsync::adopt).
-    pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        Mutex { mutex: self.redsync.mutex_of(lease), thread: Arc::clone(&self.thread) }.adopt(lease)
-    }
-
-    /// Reads the state of a lock without taking it; see [`redsync::Redsync::inspect`](crate::Redsync::inspect).
-    pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
-        self.thread.wait_for(async move { redsync.inspect(name).await })
-    }
-
-    /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
-    pub fn list(&self, search: &Search) -> Result<Listing, Error> {
-        let (redsync, search) = (self.redsync.clone(), search.clone());
-        self.thread.wait_for(async move { redsync.list(&search).await })
+    /// Ends the background work; see [`redsync::Redsync::shutdown`](crate::Redsync::shutdown).
+    pub fn shutdown(&self) -> bool {
+        let redsync = self.redsync.clone();
+        self.thread.wait_for(async move { Ok(redsync.shutdown().await) }).unwrap_or(false)
     }
 
     /// Waits until the background has released what was dropped or cancelled; see
@@ -124,11 +82,14 @@ impl Redsync {
         let redsync = self.redsync.clone();
         self.thread.wait_for(async move { Ok(redsync.drain(within).await) }).unwrap_or(false)
     }
+}
 
-    /// Ends the background work; see [`redsync::Redsync::shutdown`](crate::Redsync::shutdown).
-    pub fn shutdown(&self) -> bool {
-        let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { Ok(redsync.shutdown().await) }).unwrap_or(false)
+/// # Inspecting locks and nodes
+impl Redsync {
+    /// Reads the state of a lock without taking it; see [`redsync::Redsync::inspect`](crate::Redsync::inspect).
+    pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
+        let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
+        self.thread.wait_for(async move { redsync.inspect(name).await })
     }
 
     /// Reports nodes that are unfit to hold locks; see
@@ -143,11 +104,22 @@ impl Redsync {
     pub fn has_restart_guard(&self) -> bool {
         self.redsync.has_restart_guard()
     }
+}
 
-    /// Connects to the nodes and checks them; see [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
-    pub fn check_nodes(&self) -> Result<(), Error> {
-        let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { redsync.check_nodes().await })
+/// # Listing locks
+impl Redsync {
+    /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
+    pub fn list(&self, search: &Search) -> Result<Listing, Error> {
+        let (redsync, search) = (self.redsync.clone(), search.clone());
+        self.thread.wait_for(async move { redsync.list(&search).await })
+    }
+}
+
+/// # Taking over a held lock
+impl Redsync {
+    /// Takes over a held lock; see [`redsync::Redsync::adopt`](crate::Redsync::adopt).
+    pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
+        Mutex { mutex: self.redsync.mutex_of(lease), thread: Arc::clone(&self.thread) }.adopt(lease)
     }
 }
 
@@ -164,8 +136,7 @@ pub struct Mutex<F = ()> {
     thread: Arc<RuntimeThread>,
 }
 
-option_methods!([F] Mutex<F>, mutex.options);
-
+/// # Running work under the lock
 impl Mutex {
     /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
     ///
@@ -184,68 +155,10 @@ impl Mutex {
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?.map(|guard| guard.run_and_release(work)).transpose()
     }
-
-    /// The same lock, with a [`Fence`] for each holder; see [`redsync::Mutex::fenced`](crate::Mutex::fenced).
-    pub fn fenced(self) -> Mutex<Fence> {
-        Mutex { mutex: self.mutex.fenced(), thread: self.thread }
-    }
-
-    /// Asks a holder to release the lock; see [`redsync::Mutex::request_release`](crate::Mutex::request_release).
-    pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
-        let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
-        self.thread.wait_for(async move { mutex.request_release(&holder, &reason).await })
-    }
-
-    /// Takes the lock away from its holder; see [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
-    pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
-        let (mutex, holder) = (self.mutex.clone(), holder.clone());
-        self.thread.wait_for(async move { mutex.force_unlock(&holder).await })
-    }
 }
 
-impl Mutex<Fence> {
-    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
-    pub fn run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<T, Error> {
-        let guard = self.lock()?;
-        let fence = guard.fence();
-        guard.run_and_release(|lost| work(fence, lost))
-    }
-
-    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
-    pub fn try_run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<Option<T>, Error> {
-        let Some(guard) = self.try_lock()? else { return Ok(None) };
-        let fence = guard.fence();
-        guard.run_and_release(|lost| work(fence, lost)).map(Some)
-    }
-}
-
+/// # Getting a guard
 impl<F: MaybeFence> Mutex<F> {
-    /// The lock's name, as given.
-    pub fn name(&self) -> &str {
-        self.mutex.name()
-    }
-
-    /// The same lock for a reader; see [`redsync::Mutex::shared`](crate::Mutex::shared).
-    #[must_use]
-    pub fn shared(self) -> Self {
-        Self { mutex: self.mutex.shared(), ..self }
-    }
-
-    /// The same lock with `options` in place of all its options.
-    #[must_use]
-    pub fn with(mut self, options: LockOptions) -> Self {
-        self.mutex = self.mutex.with(options);
-        self
-    }
-
     /// Acquires the lock, and waits for it as the options say; see [`redsync::Mutex::lock`](crate::Mutex::lock).
     pub fn lock(&self) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
@@ -273,7 +186,66 @@ impl<F: MaybeFence> Mutex<F> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock_unless(cancel).await })
     }
+}
 
+/// # Fencing
+impl Mutex {
+    /// The same lock, with a [`Fence`] for each holder; see [`redsync::Mutex::fenced`](crate::Mutex::fenced).
+    pub fn fenced(self) -> Mutex<Fence> {
+        Mutex { mutex: self.mutex.fenced(), thread: self.thread }
+    }
+}
+
+/// # Running work with a fence
+impl Mutex<Fence> {
+    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<T, Error> {
+        let guard = self.lock()?;
+        let fence = guard.fence();
+        guard.run_and_release(|lost| work(fence, lost))
+    }
+
+    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    pub fn try_run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<Option<T>, Error> {
+        let Some(guard) = self.try_lock()? else { return Ok(None) };
+        let fence = guard.fence();
+        guard.run_and_release(|lost| work(fence, lost)).map(Some)
+    }
+}
+
+option_methods!([F] Mutex<F>, mutex.options);
+
+/// # Other settings
+impl<F: MaybeFence> Mutex<F> {
+    /// The same lock for a reader; see [`redsync::Mutex::shared`](crate::Mutex::shared).
+    #[must_use]
+    pub fn shared(self) -> Self {
+        Self { mutex: self.mutex.shared(), ..self }
+    }
+
+    /// The same lock with `options` in place of all its options.
+    #[must_use]
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.mutex = self.mutex.with(options);
+        self
+    }
+
+    /// The lock's name, as given.
+    pub fn name(&self) -> &str {
+        self.mutex.name()
+    }
+}
+
+/// # Using a lease from another process
+impl<F: MaybeFence> Mutex<F> {
     /// Takes over a held lock; see [`redsync::Mutex::adopt`](crate::Mutex::adopt).
     pub fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
         let (mutex, lease) = (self.mutex.clone(), lease.clone());
@@ -285,7 +257,24 @@ impl<F: MaybeFence> Mutex<F> {
         let (mutex, lease) = (self.mutex.clone(), lease.clone());
         self.thread.wait_for(async move { mutex.release(&lease).await })
     }
+}
 
+/// # Ending another client's lock
+impl Mutex {
+    /// Asks a holder to release the lock; see [`redsync::Mutex::request_release`](crate::Mutex::request_release).
+    pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
+        let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
+        self.thread.wait_for(async move { mutex.request_release(&holder, &reason).await })
+    }
+
+    /// Takes the lock away from its holder; see [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
+    pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
+        let (mutex, holder) = (self.mutex.clone(), holder.clone());
+        self.thread.wait_for(async move { mutex.force_unlock(&holder).await })
+    }
+}
+
+impl<F: MaybeFence> Mutex<F> {
     fn guard(
         &self,
         locking: impl Future<Output = Result<AsyncGuard<F>, Error>> + Send + 'static,
@@ -308,83 +297,16 @@ pub struct Guard<F = ()> {
     thread: Arc<RuntimeThread>,
 }
 
-impl Guard<Fence> {
-    /// This holder's fence; see [`redsync::Guard::fence`](crate::Guard::fence).
-    pub const fn fence(&self) -> Fence {
-        self.guard.fence()
-    }
-}
-
-/// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
-impl From<Guard<Fence>> for Guard {
-    fn from(guard: Guard<Fence>) -> Self {
-        Self { guard: guard.guard.into(), thread: guard.thread }
-    }
-}
-
 impl<F> Guard<F> {
     /// Records the calling thread as the owner of `guard`, so that redsync detects it if this thread waits for the same lock again.
     fn of(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
         guard.state().belongs_to(Caller::this_thread());
         Self { guard, thread: Arc::clone(thread) }
     }
+}
 
-    /// The lock's name.
-    pub fn name(&self) -> &LockName {
-        self.guard.name()
-    }
-
-    /// The token of this acquisition.
-    pub fn token(&self) -> &Token {
-        self.guard.token()
-    }
-
-    /// The instant until which the guard is exclusive.
-    pub fn valid_until(&self) -> Instant {
-        self.guard.valid_until()
-    }
-
-    /// True if the guard is exclusive now, by the local clock. No request is sent.
-    pub fn is_valid(&self) -> bool {
-        self.guard.is_valid()
-    }
-
-    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
-    pub fn remaining(&self) -> Duration {
-        self.guard.remaining()
-    }
-
-    /// A future that completes when the guard is no longer exclusive; see [`redsync::Guard::lost`](crate::Guard::lost).
-    ///
-    /// Any executor can poll it on Linux and Android. Other systems need a tokio runtime for it. Without an executor, use
-    /// [`run`](Guard::run), check [`is_valid`](Guard::is_valid) before each critical step, or set [`on_lost`](Mutex::on_lost).
-    pub fn lost(&self) -> LostSignal {
-        self.guard.lost()
-    }
-
-    /// A future that completes when the guard is at risk; see [`redsync::Guard::at_risk`](crate::Guard::at_risk). The same
-    /// executors can poll it as for [`lost`](Guard::lost).
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
-        self.guard.at_risk()
-    }
-
-    /// Waits up to `within` for a request to release the lock, and returns `None` if there is none; see
-    /// [`redsync::Guard::release_requested`](crate::Guard::release_requested).
-    ///
-    /// A request lasts for a minute, so a holder can check between two steps of its work. `within` must cover a round trip to the nodes.
-    pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
-        self.wait_up_to(within, release_requested(self.guard.state()))
-    }
-
-    fn wait_up_to<T: Send + 'static>(
-        &self,
-        within: Duration,
-        request: impl Future<Output = T> + Send + 'static,
-    ) -> Result<Option<T>, Error> {
-        let clock = Arc::clone(&self.guard.state.engine.clock);
-        self.thread.wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
-    }
-
+/// # Working and releasing
+impl<F> Guard<F> {
     /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns. The blocking form of
     /// [`redsync::Guard::run`](crate::Guard::run).
     ///
@@ -429,11 +351,68 @@ impl<F> Guard<F> {
         Ok(output)
     }
 
-    /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).
-    pub fn lease(&self) -> Lease {
-        self.guard.lease()
+    /// Releases the lock; see [`redsync::Guard::unlock`](crate::Guard::unlock).
+    pub fn unlock(self) -> Result<(), Error> {
+        let Self { guard, thread } = self;
+        thread.wait_for(guard.with_fence(()).unlock())
+    }
+}
+
+/// # Fencing
+impl Guard<Fence> {
+    /// This holder's fence; see [`redsync::Guard::fence`](crate::Guard::fence).
+    pub const fn fence(&self) -> Fence {
+        self.guard.fence()
+    }
+}
+
+/// # Watching for a loss
+impl<F> Guard<F> {
+    /// A future that completes when the guard is no longer exclusive; see [`redsync::Guard::lost`](crate::Guard::lost).
+    ///
+    /// Any executor can poll it on Linux and Android. Other systems need a tokio runtime for it. Without an executor, use
+    /// [`run`](Guard::run), check [`is_valid`](Guard::is_valid) before each critical step, or set [`on_lost`](Mutex::on_lost).
+    pub fn lost(&self) -> LostSignal {
+        self.guard.lost()
     }
 
+    /// A future that completes when the guard is at risk; see [`redsync::Guard::at_risk`](crate::Guard::at_risk). The same
+    /// executors can poll it as for [`lost`](Guard::lost).
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
+        self.guard.at_risk()
+    }
+
+    /// True if the guard is exclusive now, by the local clock. No request is sent.
+    pub fn is_valid(&self) -> bool {
+        self.guard.is_valid()
+    }
+
+    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
+    pub fn remaining(&self) -> Duration {
+        self.guard.remaining()
+    }
+
+    /// The instant until which the guard is exclusive.
+    pub fn valid_until(&self) -> Instant {
+        self.guard.valid_until()
+    }
+}
+
+/// # Name and token
+impl<F> Guard<F> {
+    /// The lock's name.
+    pub fn name(&self) -> &LockName {
+        self.guard.name()
+    }
+
+    /// The token of this acquisition.
+    pub fn token(&self) -> &Token {
+        self.guard.token()
+    }
+}
+
+/// # Extending by hand
+impl<F> Guard<F> {
     /// Extends the lock by its expiry; see [`redsync::Guard::extend`](crate::Guard::extend).
     pub fn extend(&self) -> Result<(), Error> {
         self.extend_by(self.guard.state().config.timing.expiry.as_duration())
@@ -447,16 +426,42 @@ impl<F> Guard<F> {
             state.extend(expiry).await
         })
     }
+}
 
-    /// Releases the lock; see [`redsync::Guard::unlock`](crate::Guard::unlock).
-    pub fn unlock(self) -> Result<(), Error> {
-        let Self { guard, thread } = self;
-        thread.wait_for(guard.with_fence(()).unlock())
+/// # Handing the lock over
+impl<F> Guard<F> {
+    /// Waits up to `within` for a request to release the lock, and returns `None` if there is none; see
+    /// [`redsync::Guard::release_requested`](crate::Guard::release_requested).
+    ///
+    /// A request lasts for a minute, so a holder can check between two steps of its work. `within` must cover a round trip to the nodes.
+    pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
+        self.wait_up_to(within, release_requested(self.guard.state()))
+    }
+
+    fn wait_up_to<T: Send + 'static>(
+        &self,
+        within: Duration,
+        request: impl Future<Output = T> + Send + 'static,
+    ) -> Result<Option<T>, Error> {
+        let clock = Arc::clone(&self.guard.state.engine.clock);
+        self.thread.wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
+    }
+
+    /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).
+    pub fn lease(&self) -> Lease {
+        self.guard.lease()
     }
 
     /// Ends the guard without releasing the lock; see [`redsync::Guard::into_lease`](crate::Guard::into_lease).
     pub fn into_lease(self) -> Lease {
         self.guard.into_lease()
+    }
+}
+
+/// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
+impl From<Guard<Fence>> for Guard {
+    fn from(guard: Guard<Fence>) -> Self {
+        Self { guard: guard.guard.into(), thread: guard.thread }
     }
 }
 

@@ -32,56 +32,23 @@ pub struct Once {
     thread: Arc<RuntimeThread>,
 }
 
-option_methods!([] Once, once.mutex.options);
-
+/// # Jobs
 impl Redsync {
-    /// The job called `name`, which runs once in each `period`; see [`redsync::Redsync::once`](crate::Redsync::once).
-    pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
-        Once { once: self.redsync.once(name, period), thread: Arc::clone(&self.thread) }
-    }
-
     /// The job called `name`, which runs once at each time of `schedule`; see
     /// [`redsync::Redsync::once_at`](crate::Redsync::once_at).
     #[cfg(feature = "schedule")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         Once { once: self.redsync.once_at(name, schedule), thread: Arc::clone(&self.thread) }
     }
+
+    /// The job called `name`, which runs once in each `period`; see [`redsync::Redsync::once`](crate::Redsync::once).
+    pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
+        Once { once: self.redsync.once(name, period), thread: Arc::clone(&self.thread) }
+    }
 }
 
+/// # Running the job
 impl Once {
-    /// The same job with `options` for its lock; see [`redsync::Once::with`](crate::Once::with).
-    pub fn with(self, options: LockOptions) -> Self {
-        Self { once: self.once.with(options), ..self }
-    }
-
-    /// Records the job before it begins; see [`redsync::Once::at_most_once`](crate::Once::at_most_once).
-    pub fn at_most_once(self) -> Self {
-        Self { once: self.once.at_most_once(), ..self }
-    }
-
-    /// What to do if the nodes cannot say whether the job has run; see [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
-    pub fn run_if_unknown(self, runs: bool) -> Self {
-        Self { once: self.once.run_if_unknown(runs), ..self }
-    }
-
-    /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see [`redsync::Once::run`](crate::Once::run).
-    ///
-    /// The work's error is inside the `Option`. `run(work)?.transpose()?` keeps it.
-    pub fn run<T, E>(
-        &self,
-        work: impl FnOnce(&LostSignal) -> Result<T, E>,
-    ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(turn) = self.begin()? else { return Ok(None) };
-        let output = turn.run(work)?;
-        let (turn, has_succeeded) = (AsyncTurn::from_parts(turn.guard.guard, turn.record), output.is_ok());
-        let ended = self.thread.wait_for(async move {
-            turn.end(has_succeeded).await;
-            Ok(())
-        });
-        _ = ended.inspect_err(crate::events::done_unreleased);
-        Ok(Some(output))
-    }
-
     /// Calls `work` at each time of the schedule, on one machine, until `stop` completes; see
     /// [`redsync::Once::repeat`](crate::Once::repeat).
     ///
@@ -111,34 +78,34 @@ impl Once {
         }
     }
 
+    /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see [`redsync::Once::run`](crate::Once::run).
+    ///
+    /// The work's error is inside the `Option`. `run(work)?.transpose()?` keeps it.
+    pub fn run<T, E>(
+        &self,
+        work: impl FnOnce(&LostSignal) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Error> {
+        let Some(turn) = self.begin()? else { return Ok(None) };
+        let output = turn.run(work)?;
+        let (turn, has_succeeded) = (AsyncTurn::from_parts(turn.guard.guard, turn.record), output.is_ok());
+        let ended = self.thread.wait_for(async move {
+            turn.end(has_succeeded).await;
+            Ok(())
+        });
+        _ = ended.inspect_err(crate::events::done_unreleased);
+        Ok(Some(output))
+    }
+
     /// Waits for the caller's turn; see [`redsync::Once::begin`](crate::Once::begin).
     pub fn begin(&self) -> Result<Option<Turn>, Error> {
         let once = self.once.clone();
         let turn = self.thread.wait_for(async move { once.begin().await })?;
         Ok(turn.map(|turn| Turn::of(turn, &self.thread)))
     }
+}
 
-    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself; see
-    /// [`redsync::Once::call`](crate::Once::call).
-    pub fn call(&self) -> Result<Option<JobCall>, Error> {
-        let once = self.once.clone();
-        let call = self.thread.wait_for(async move { once.call().await })?;
-        Ok(call.map(|call| JobCall { call, thread: Arc::clone(&self.thread) }))
-    }
-
-    /// As [`begin`](Once::begin), under a lock that the caller holds; see [`redsync::Once::begin_under`](crate::Once::begin_under).
-    pub fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
-        let (once, Guard { guard, thread }) = (self.once.clone(), guard);
-        let turn = self.thread.wait_for(async move { once.begin_under(guard, came_in).await })?;
-        Ok(turn.map(|turn| Turn::of(turn, &thread)))
-    }
-
-    /// Returns the time that the job is due for, or `None` if it has run; see [`redsync::Once::scheduled`](crate::Once::scheduled).
-    pub fn scheduled(&self) -> Result<Option<Duration>, Error> {
-        let once = self.once.clone();
-        self.thread.wait_for(async move { once.scheduled().await })
-    }
-
+/// # Checking whether it has run
+impl Once {
     /// True if the job has run, and is not due again; see [`redsync::Once::is_done`](crate::Once::is_done).
     pub fn is_done(&self) -> Result<bool, Error> {
         let once = self.once.clone();
@@ -149,6 +116,50 @@ impl Once {
     pub fn last_run(&self) -> Result<Option<LastRun>, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.last_run().await })
+    }
+}
+
+/// # Job options
+impl Once {
+    /// Records the job before it begins; see [`redsync::Once::at_most_once`](crate::Once::at_most_once).
+    pub fn at_most_once(self) -> Self {
+        Self { once: self.once.at_most_once(), ..self }
+    }
+
+    /// What to do if the nodes cannot say whether the job has run; see [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
+    pub fn run_if_unknown(self, runs: bool) -> Self {
+        Self { once: self.once.run_if_unknown(runs), ..self }
+    }
+
+    /// The same job with `options` for its lock; see [`redsync::Once::with`](crate::Once::with).
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { once: self.once.with(options), ..self }
+    }
+}
+
+option_methods!([] Once, once.mutex.options);
+
+/// # For a caller that takes the job's lock itself
+impl Once {
+    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself; see
+    /// [`redsync::Once::call`](crate::Once::call).
+    pub fn call(&self) -> Result<Option<JobCall>, Error> {
+        let once = self.once.clone();
+        let call = self.thread.wait_for(async move { once.call().await })?;
+        Ok(call.map(|call| JobCall { call, thread: Arc::clone(&self.thread) }))
+    }
+
+    /// Returns the time that the job is due for, or `None` if it has run; see [`redsync::Once::scheduled`](crate::Once::scheduled).
+    pub fn scheduled(&self) -> Result<Option<Duration>, Error> {
+        let once = self.once.clone();
+        self.thread.wait_for(async move { once.scheduled().await })
+    }
+
+    /// As [`begin`](Once::begin), under a lock that the caller holds; see [`redsync::Once::begin_under`](crate::Once::begin_under).
+    pub fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
+        let (once, Guard { guard, thread }) = (self.once.clone(), guard);
+        let turn = self.thread.wait_for(async move { once.begin_under(guard, came_in).await })?;
+        Ok(turn.map(|turn| Turn::of(turn, &thread)))
     }
 }
 
@@ -188,22 +199,10 @@ impl Turn {
         let (guard, record) = turn.into_parts();
         Self { guard: Guard::of(guard, thread), record }
     }
+}
 
-    /// The lock that the job runs under.
-    pub const fn guard(&self) -> &Guard {
-        &self.guard
-    }
-
-    /// The scheduled time of this run; see [`redsync::Turn::scheduled`](crate::Turn::scheduled).
-    pub fn scheduled(&self) -> Duration {
-        self.record.scheduled
-    }
-
-    /// Why the caller has the turn although the job may have run; see [`redsync::Turn::guess`](crate::Turn::guess).
-    pub const fn guess(&self) -> Option<Guess> {
-        self.record.guess
-    }
-
+/// # Working and finishing
+impl Turn {
     /// Runs `work` on this thread; see [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard.run(work)
@@ -215,7 +214,28 @@ impl Turn {
         record()?;
         guard.unlock()
     }
+}
 
+/// # About this run
+impl Turn {
+    /// The scheduled time of this run; see [`redsync::Turn::scheduled`](crate::Turn::scheduled).
+    pub fn scheduled(&self) -> Duration {
+        self.record.scheduled
+    }
+
+    /// Why the caller has the turn although the job may have run; see [`redsync::Turn::guess`](crate::Turn::guess).
+    pub const fn guess(&self) -> Option<Guess> {
+        self.record.guess
+    }
+
+    /// The lock that the job runs under.
+    pub const fn guard(&self) -> &Guard {
+        &self.guard
+    }
+}
+
+/// # Taking the turn apart
+impl Turn {
     /// Ends the turn without recording anything, and returns the lock.
     pub fn into_guard(self) -> Guard {
         self.guard

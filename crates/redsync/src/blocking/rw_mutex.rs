@@ -8,6 +8,7 @@ pub struct RwMutex {
     mutex: Mutex,
 }
 
+/// # Read-write locks
 impl Redsync {
     /// The lock called `name`, for readers and writers; see [`redsync::Redsync::rw_mutex`](crate::Redsync::rw_mutex).
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
@@ -16,11 +17,6 @@ impl Redsync {
 }
 
 impl RwMutex {
-    /// The lock's name, as given.
-    pub fn name(&self) -> &str {
-        self.mutex.name()
-    }
-
     /// The lock for a reader. It has the options of any [`Mutex`].
     pub fn read(&self) -> Mutex {
         self.mutex.clone().shared()
@@ -29,5 +25,10 @@ impl RwMutex {
     /// The lock for a writer. It has the options of any [`Mutex`].
     pub fn write(&self) -> Mutex {
         self.mutex.clone()
+    }
+
+    /// The lock's name, as given.
+    pub fn name(&self) -> &str {
+        self.mutex.name()
     }
 }

@@ -27,8 +27,7 @@ pub struct Semaphore<F = ()> {
     thread: Arc<RuntimeThread>,
 }
 
-option_methods!([F] Semaphore<F>, semaphore.mutex.options);
-
+/// # Semaphores
 impl Redsync {
     /// The semaphore called `name`, with 1 to 256 `slots`; see [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
@@ -36,6 +35,7 @@ impl Redsync {
     }
 }
 
+/// # Running work in a slot
 impl Semaphore {
     /// Waits for a permit, calls `work`, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
@@ -46,13 +46,9 @@ impl Semaphore {
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_acquire()?.map(|held| held.guards.run_and_release(work)).transpose()
     }
-
-    /// The same semaphore, with a [`Fence`] for each slot; see [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
-    pub fn fenced(self) -> Semaphore<Fence> {
-        Semaphore { semaphore: self.semaphore.fenced(), thread: self.thread }
-    }
 }
 
+/// # Running work with a fence
 impl Semaphore<Fence> {
     /// Waits for a permit, calls `work` with its slot and fence, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
@@ -65,36 +61,11 @@ impl Semaphore<Fence> {
     }
 }
 
+/// # Getting a permit
 impl<F: MaybeFence> Semaphore<F> {
-    /// The same semaphore with `options` in place of all its options.
-    #[must_use]
-    pub fn with(self, options: LockOptions) -> Self {
-        Self { semaphore: self.semaphore.with(options), ..self }
-    }
-
     /// Waits for a permit; see [`redsync::Semaphore::acquire`](crate::Semaphore::acquire).
     pub fn acquire(&self) -> Result<Permit<F>, Error> {
         self.acquire_many(1)
-    }
-
-    /// Waits for `permits` permits, all or none; see [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
-    pub fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
-        let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
-        let permit = self.thread.wait_for(async move { semaphore.acquire_many(permits).await })?;
-        Ok(self.held(permit))
-    }
-
-    /// Acquires a permit if a slot is free; see [`redsync::Semaphore::try_acquire`](crate::Semaphore::try_acquire).
-    pub fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
-        self.try_acquire_many(1)
-    }
-
-    /// Acquires `permits` permits if that many slots are free; see
-    /// [`redsync::Semaphore::try_acquire_many`](crate::Semaphore::try_acquire_many).
-    pub fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit<F>>, Error> {
-        let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
-        let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
-        Ok(permit.map(|permit| self.held(permit)))
     }
 
     /// Acquires a permit if a slot is free, and fails if none is; see [`redsync::Semaphore::acquire_now`](crate::Semaphore::acquire_now).
@@ -104,6 +75,47 @@ impl<F: MaybeFence> Semaphore<F> {
         Ok(self.held(permit))
     }
 
+    /// Acquires a permit if a slot is free; see [`redsync::Semaphore::try_acquire`](crate::Semaphore::try_acquire).
+    pub fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
+        self.try_acquire_many(1)
+    }
+
+    /// Waits for `permits` permits, all or none; see [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
+    pub fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
+        let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
+        let permit = self.thread.wait_for(async move { semaphore.acquire_many(permits).await })?;
+        Ok(self.held(permit))
+    }
+
+    /// Acquires `permits` permits if that many slots are free; see
+    /// [`redsync::Semaphore::try_acquire_many`](crate::Semaphore::try_acquire_many).
+    pub fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit<F>>, Error> {
+        let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
+        let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
+        Ok(permit.map(|permit| self.held(permit)))
+    }
+}
+
+/// # Fencing
+impl Semaphore {
+    /// The same semaphore, with a [`Fence`] for each slot; see [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
+    pub fn fenced(self) -> Semaphore<Fence> {
+        Semaphore { semaphore: self.semaphore.fenced(), thread: self.thread }
+    }
+}
+
+option_methods!([F] Semaphore<F>, semaphore.mutex.options);
+
+/// # All options at once
+impl<F: MaybeFence> Semaphore<F> {
+    /// The same semaphore with `options` in place of all its options.
+    #[must_use]
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { semaphore: self.semaphore.with(options), ..self }
+    }
+}
+
+impl<F: MaybeFence> Semaphore<F> {
     fn held(&self, permit: AsyncPermit<F>) -> Permit<F> {
         Permit { guards: Guards::of(permit.into_guards(), &self.thread) }
     }
@@ -117,22 +129,8 @@ pub struct Permit<F = ()> {
     guards: Guards<F>,
 }
 
+/// # Working and releasing
 impl<F> Permit<F> {
-    /// The number of the slot, from 0 on; see [`redsync::Permit::slot`](crate::Permit::slot).
-    pub fn slot(&self) -> u32 {
-        self.slots().next().unwrap_or_default()
-    }
-
-    /// The numbers of all slots that this permit has, from the lowest on.
-    pub fn slots(&self) -> impl Iterator<Item = u32> {
-        self.guards.iter().filter_map(|guard| guard.name().slot_number())
-    }
-
-    /// The locks behind the permit, one for each slot.
-    pub const fn guards(&self) -> &Guards<F> {
-        &self.guards
-    }
-
     /// Runs `work` on this thread if the permit is valid, and checks again when `work` returns; see [`Guards::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.guards.run(work)
@@ -146,13 +144,22 @@ impl<F> Permit<F> {
     pub fn release(self) -> Result<(), Error> {
         self.guards.unlock()
     }
+}
 
-    /// The locks behind the permit, for code that takes any [`Guards`].
-    pub fn into_guards(self) -> Guards<F> {
-        self.guards
+/// # Slots
+impl<F> Permit<F> {
+    /// The number of the slot, from 0 on; see [`redsync::Permit::slot`](crate::Permit::slot).
+    pub fn slot(&self) -> u32 {
+        self.slots().next().unwrap_or_default()
+    }
+
+    /// The numbers of all slots that this permit has, from the lowest on.
+    pub fn slots(&self) -> impl Iterator<Item = u32> {
+        self.guards.iter().filter_map(|guard| guard.name().slot_number())
     }
 }
 
+/// # Fencing
 impl Permit<Fence> {
     /// The fence of each slot, with the slot's number; see [`redsync::Permit::fences`](crate::Permit::fences).
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
@@ -163,5 +170,18 @@ impl Permit<Fence> {
     fn run_with_fence<T>(self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
         let (slot, fence) = (self.slot(), self.guards.first_fence()?);
         self.guards.run_and_release(|lost| work(slot, fence, lost))
+    }
+}
+
+/// # The locks of the slots
+impl<F> Permit<F> {
+    /// The locks behind the permit, one for each slot.
+    pub const fn guards(&self) -> &Guards<F> {
+        &self.guards
+    }
+
+    /// The locks behind the permit, for code that takes any [`Guards`].
+    pub fn into_guards(self) -> Guards<F> {
+        self.guards
     }
 }

@@ -112,116 +112,10 @@ impl<F> Guard<F> {
         self.logs_release = true;
         self
     }
+}
 
-    /// The lock's name. Go's redsync: `Mutex.Name`.
-    pub fn name(&self) -> &LockName {
-        &self.state.config.claim.name
-    }
-
-    /// The token of this acquisition: the value of the key on each node. Go's redsync: `Mutex.Value`.
-    pub fn token(&self) -> &Token {
-        &self.state.config.claim.token
-    }
-
-    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its [`Redsync`](crate::Redsync).
-    /// Each renewal moves it. Go's redsync: `Mutex.Until`.
-    pub fn valid_until(&self) -> Instant {
-        self.state.valid_until().unwrap_or_default()
-    }
-
-    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once false, it stays false.
-    /// Go's redsync: `Mutex.Valid`.
-    pub fn is_valid(&self) -> bool {
-        self.state.is_valid()
-    }
-
-    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
-    pub fn remaining(&self) -> Duration {
-        self.state.remaining()
-    }
-
-    /// A future that completes when the guard is no longer exclusive: when it is lost, released or handed on.
-    ///
-    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and awaited in any task.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("lock:report").lock().await?;
-    /// tokio::select! {
-    ///     lost = guard.lost() => eprintln!("stopping: {lost}"),
-    ///     () = async { /* … work … */ } => guard.unlock().await?,
-    /// }
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn lost(&self) -> LostSignal {
-        LostSignal::new(Arc::clone(&self.state))
-    }
-
-    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last renewal has failed.
-    /// That leaves time to stop cleanly, to save state or to finish a step.
-    ///
-    /// It also completes if that much is left and no renewal will follow, because of [`renew(false)`](crate::Mutex::renew) or
-    /// [`max_hold`](crate::Mutex::max_hold), and at the latest when the guard ends. If a later renewal succeeds, a new call of
-    /// `at_risk` waits again. **Do not** use it in place of [`lost`](Guard::lost): a lock is lost without a warning if a majority
-    /// of nodes refuses its renewal, or if the machine was suspended.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// # use redsync::Lost;
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("lock:report").lock().await?;
-    /// let rows = 0..3;
-    /// guard.run(async {
-    ///     let mut at_risk = std::pin::pin!(guard.at_risk());
-    ///     for row in rows {
-    ///         tokio::select! {
-    ///             biased;
-    ///             () = &mut at_risk => break, // saves what it has
-    ///             () = async { /* … writes a row … */ } => {}
-    ///         }
-    ///     }
-    /// }).await?;
-    /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point.
-    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
-        at_risk(Arc::clone(&self.state))
-    }
-
-    /// A future that completes when another client requests the release of this lock, with
-    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder decides how to react.
-    ///
-    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has ended, so await
-    /// [`lost`](Guard::lost) as well.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guard = redsync.mutex("lock:index").lock().await?;
-    ///
-    /// let mutex = redsync.mutex("lock:index").owner("ops-1");
-    /// let holder = redsync.inspect("lock:index").await?.holder().expect("the lock is held");
-    /// mutex.request_release(&holder, "deploy").await?;
-    ///
-    /// assert_eq!(guard.release_requested().await.to_string(), "ops-1 asks to release the lock: deploy");
-    /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
-        release_requested(self.state())
-    }
-
+/// # Working and releasing
+impl<F> Guard<F> {
     /// Runs `work` while the guard is exclusive, and drops it when the guard is lost.
     ///
     /// The guard checks the clock before each poll of `work`. After the process or the machine was suspended for too long,
@@ -290,45 +184,6 @@ impl<F> Guard<F> {
         ThreadAtWork::under(self.state())
     }
 
-    /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
-    ///
-    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long step, or if the
-    /// lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the [`Mutex`](crate::Mutex).
-    ///
-    /// # Errors
-    ///
-    /// * [`Error::Lost`] if the guard is already lost. No request is sent. Lock again to go on.
-    /// * [`Error::AlreadyExpired`] if the lease is gone on a majority of nodes.
-    /// * [`Error::Taken`] if other clients have the lock on too many nodes.
-    /// * [`Error::NoQuorum`] if too many nodes fail.
-    ///
-    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be tried again.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever is earlier.
-    pub async fn extend(&self) -> Result<(), Error> {
-        self.state.reconnect().await;
-        self.state.extend(self.state.config.timing.expiry).await
-    }
-
-    /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
-    ///
-    /// Clients that wait for the lock know only their own expiry. Their [restart guard](crate::Mutex::restart_guard) does not
-    /// cover a longer lease on a node that restarts.
-    ///
-    /// # Errors
-    ///
-    /// As [`extend`](Guard::extend), and [`Error::InvalidOption`] for an expiry outside its range.
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`extend`](Guard::extend).
-    pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
-        self.state.reconnect().await;
-        self.state.extend(Expiry::new(expiry)?).await
-    }
-
     /// Releases the lock. An error means that the lock had already ended, or that too few nodes confirmed the release. Go's
     /// redsync: `Mutex.Unlock`.
     ///
@@ -391,6 +246,178 @@ impl<F> Guard<F> {
             Err(Error::Runtime { reason: "the tokio runtime that releases the lock has ended".into() })
         })
     }
+}
+
+/// # Fencing
+impl Guard<Fence> {
+    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the nodes keep their counters.
+    /// `docs/safety.md` in the repository says what holds if they do not.
+    ///
+    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it has seen.
+    /// Extending and renewing keep the fence.
+    pub const fn fence(&self) -> Fence {
+        self.fence
+    }
+}
+
+/// # Watching for a loss
+impl<F> Guard<F> {
+    /// A future that completes when the guard is no longer exclusive: when it is lost, released or handed on.
+    ///
+    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and awaited in any task.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("lock:report").lock().await?;
+    /// tokio::select! {
+    ///     lost = guard.lost() => eprintln!("stopping: {lost}"),
+    ///     () = async { /* … work … */ } => guard.unlock().await?,
+    /// }
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lost(&self) -> LostSignal {
+        LostSignal::new(Arc::clone(&self.state))
+    }
+
+    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last renewal has failed.
+    /// That leaves time to stop cleanly, to save state or to finish a step.
+    ///
+    /// It also completes if that much is left and no renewal will follow, because of [`renew(false)`](crate::Mutex::renew) or
+    /// [`max_hold`](crate::Mutex::max_hold), and at the latest when the guard ends. If a later renewal succeeds, a new call of
+    /// `at_risk` waits again. **Do not** use it in place of [`lost`](Guard::lost): a lock is lost without a warning if a majority
+    /// of nodes refuses its renewal, or if the machine was suspended.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # use redsync::Lost;
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("lock:report").lock().await?;
+    /// let rows = 0..3;
+    /// guard.run(async {
+    ///     let mut at_risk = std::pin::pin!(guard.at_risk());
+    ///     for row in rows {
+    ///         tokio::select! {
+    ///             biased;
+    ///             () = &mut at_risk => break, // saves what it has
+    ///             () = async { /* … writes a row … */ } => {}
+    ///         }
+    ///     }
+    /// }).await?;
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
+        at_risk(Arc::clone(&self.state))
+    }
+
+    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once false, it stays false.
+    /// Go's redsync: `Mutex.Valid`.
+    pub fn is_valid(&self) -> bool {
+        self.state.is_valid()
+    }
+
+    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
+    pub fn remaining(&self) -> Duration {
+        self.state.remaining()
+    }
+
+    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its [`Redsync`](crate::Redsync).
+    /// Each renewal moves it. Go's redsync: `Mutex.Until`.
+    pub fn valid_until(&self) -> Instant {
+        self.state.valid_until().unwrap_or_default()
+    }
+}
+
+/// # Name and token
+impl<F> Guard<F> {
+    /// The lock's name. Go's redsync: `Mutex.Name`.
+    pub fn name(&self) -> &LockName {
+        &self.state.config.claim.name
+    }
+
+    /// The token of this acquisition: the value of the key on each node. Go's redsync: `Mutex.Value`.
+    pub fn token(&self) -> &Token {
+        &self.state.config.claim.token
+    }
+}
+
+/// # Extending by hand
+impl<F> Guard<F> {
+    /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
+    ///
+    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long step, or if the
+    /// lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the [`Mutex`](crate::Mutex).
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Lost`] if the guard is already lost. No request is sent. Lock again to go on.
+    /// * [`Error::AlreadyExpired`] if the lease is gone on a majority of nodes.
+    /// * [`Error::Taken`] if other clients have the lock on too many nodes.
+    /// * [`Error::NoQuorum`] if too many nodes fail.
+    ///
+    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be tried again.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever is earlier.
+    pub async fn extend(&self) -> Result<(), Error> {
+        self.state.reconnect().await;
+        self.state.extend(self.state.config.timing.expiry).await
+    }
+
+    /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
+    ///
+    /// Clients that wait for the lock know only their own expiry. Their [restart guard](crate::Mutex::restart_guard) does not
+    /// cover a longer lease on a node that restarts.
+    ///
+    /// # Errors
+    ///
+    /// As [`extend`](Guard::extend), and [`Error::InvalidOption`] for an expiry outside its range.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`extend`](Guard::extend).
+    pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
+        self.state.reconnect().await;
+        self.state.extend(Expiry::new(expiry)?).await
+    }
+}
+
+/// # Handing the lock over
+impl<F> Guard<F> {
+    /// A future that completes when another client requests the release of this lock, with
+    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder decides how to react.
+    ///
+    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has ended, so await
+    /// [`lost`](Guard::lost) as well.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guard = redsync.mutex("lock:index").lock().await?;
+    ///
+    /// let mutex = redsync.mutex("lock:index").owner("ops-1");
+    /// let holder = redsync.inspect("lock:index").await?.holder().expect("the lock is held");
+    /// mutex.request_release(&holder, "deploy").await?;
+    ///
+    /// assert_eq!(guard.release_requested().await.to_string(), "ops-1 asks to release the lock: deploy");
+    /// guard.unlock().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
+        release_requested(self.state())
+    }
 
     /// The lock as a value. Another process can [adopt](crate::Mutex::adopt) it after this guard
     /// [hands it on](Guard::into_lease).
@@ -408,20 +435,11 @@ impl<F> Guard<F> {
         events::handed_on(self.name());
         self.lease()
     }
-
-    pub(crate) fn state(&self) -> Arc<TokenState> {
-        Arc::clone(&self.state)
-    }
 }
 
-impl Guard<Fence> {
-    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the nodes keep their counters.
-    /// `docs/safety.md` in the repository says what holds if they do not.
-    ///
-    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it has seen.
-    /// Extending and renewing keep the fence.
-    pub const fn fence(&self) -> Fence {
-        self.fence
+impl<F> Guard<F> {
+    pub(crate) fn state(&self) -> Arc<TokenState> {
+        Arc::clone(&self.state)
     }
 }
 

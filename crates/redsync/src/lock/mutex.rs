@@ -43,8 +43,7 @@ pub struct Mutex<F = ()> {
     fence: PhantomData<F>,
 }
 
-option_methods!([F] Mutex<F>, options);
-
+/// # Locks
 impl Redsync {
     /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`] reserves. Go's redsync: `NewMutex`.
     ///
@@ -62,24 +61,12 @@ impl Redsync {
         }
     }
 
-    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default options; see [`Mutex::adopt`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Mutex::adopt`].
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`Mutex::adopt`].
-    pub async fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        self.mutex_of(lease).adopt(lease).await
-    }
-
     pub(crate) fn mutex_of(&self, lease: &Lease) -> Mutex {
         Mutex { is_shared: lease.token().is_shared(), ..self.mutex(lease.name()).expiry(lease.expiry()) }
     }
 }
 
+/// # Running work under the lock
 impl Mutex {
     /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
     ///
@@ -181,110 +168,10 @@ impl Mutex {
     ) -> Result<T, Error> {
         self.lock().await?.run_on_thread_and_release(work).await
     }
-
-    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier holder.
-    ///
-    /// A resource that compares fences can reject the late write of a paused holder. [`FenceCheck`](crate::FenceCheck) does
-    /// so inside one process, and `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. Most acquisitions
-    /// with a fence take no extra round trip.
-    ///
-    /// Each name leaves a counter on each node for 30 days. With a name for each order, set [`fence_retention`](Mutex::fence_retention).
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let first = redsync.mutex("lock:orders:42").fenced().lock().await?;
-    /// let fence = first.fence();
-    /// first.unlock().await?;
-    /// let second = redsync.mutex("lock:orders:42").fenced().lock().await?;
-    /// assert!(fence < second.fence());
-    /// # second.unlock().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn fenced(self) -> Mutex<Fence> {
-        let Self { redsync, name, options, is_shared, fence: PhantomData } = self;
-        Mutex { redsync, name, options, is_shared, fence: PhantomData }
-    }
 }
 
-impl Mutex<Fence> {
-    /// As `run` of a lock without fences, but passes the fence to the work: `run(|fence| async move { … })`.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work completes.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future drops the work. The background releases the lock.
-    pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
-        let guard = self.lock().await?;
-        let fence = guard.fence();
-        guard.run_and_release(async move { work(fence).await }).await
-    }
-
-    /// As `try_run` of a lock without fences, but passes the fence to the work: `try_run(|fence| async move { … })`.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work completes.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future drops the work. The background releases the lock.
-    pub async fn try_run<W: Future>(
-        &self,
-        work: impl FnOnce(Fence) -> W,
-    ) -> Result<Option<W::Output>, Error> {
-        let Some(guard) = self.try_lock().await? else { return Ok(None) };
-        let fence = guard.fence();
-        guard.run_and_release(async move { work(fence).await }).await.map(Some)
-    }
-
-    /// As `run_blocking` of a lock without fences, but also passes the fence to the work: `run_blocking(|fence, lost| …)`.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
-    ///
-    /// # Cancel safety
-    ///
-    /// Once the lock is acquired, dropping the future does not stop `work`. The lock is released when it returns.
-    pub async fn run_blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(Fence, &LostSignal) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let guard = self.lock().await?;
-        let fence = guard.fence();
-        guard.run_on_thread_and_release(move |lost| work(fence, lost)).await
-    }
-}
-
+/// # Getting a guard
 impl<F: MaybeFence> Mutex<F> {
-    /// The lock's name, as given. Go's redsync: `Mutex.Name`.
-    pub fn name(&self) -> &str {
-        match &self.name {
-            Ok(name) => name.as_str(),
-            Err((given, _)) => given,
-        }
-    }
-
-    /// The same lock for a reader: any number of readers can hold it at once, but never together with an exclusive holder. See
-    /// [`RwMutex`](crate::RwMutex).
-    #[must_use]
-    pub fn shared(self) -> Self {
-        Self { is_shared: true, ..self }
-    }
-
-    /// The same lock with `options` in place of all its options.
-    #[must_use]
-    pub fn with(mut self, options: LockOptions) -> Self {
-        self.options = options;
-        self
-    }
-
     /// Acquires the lock. If it is taken, waits in the queue for as long as it takes; [`wait`](Mutex::wait) sets a limit or
     /// another way to wait. Go's redsync: `Mutex.Lock`.
     ///
@@ -439,7 +326,120 @@ impl<F: MaybeFence> Mutex<F> {
             locked = self.lock() => locked,
         }
     }
+}
 
+/// # Fencing
+impl Mutex {
+    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier holder.
+    ///
+    /// A resource that compares fences can reject the late write of a paused holder. [`FenceCheck`](crate::FenceCheck) does
+    /// so inside one process, and `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. Most acquisitions
+    /// with a fence take no extra round trip.
+    ///
+    /// Each name leaves a counter on each node for 30 days. With a name for each order, set [`fence_retention`](Mutex::fence_retention).
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let first = redsync.mutex("lock:orders:42").fenced().lock().await?;
+    /// let fence = first.fence();
+    /// first.unlock().await?;
+    /// let second = redsync.mutex("lock:orders:42").fenced().lock().await?;
+    /// assert!(fence < second.fence());
+    /// # second.unlock().await?;
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn fenced(self) -> Mutex<Fence> {
+        let Self { redsync, name, options, is_shared, fence: PhantomData } = self;
+        Mutex { redsync, name, options, is_shared, fence: PhantomData }
+    }
+}
+
+/// # Running work with a fence
+impl Mutex<Fence> {
+    /// As `run` of a lock without fences, but passes the fence to the work: `run(|fence| async move { … })`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the work. The background releases the lock.
+    pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
+        let guard = self.lock().await?;
+        let fence = guard.fence();
+        guard.run_and_release(async move { work(fence).await }).await
+    }
+
+    /// As `try_run` of a lock without fences, but passes the fence to the work: `try_run(|fence| async move { … })`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the work. The background releases the lock.
+    pub async fn try_run<W: Future>(
+        &self,
+        work: impl FnOnce(Fence) -> W,
+    ) -> Result<Option<W::Output>, Error> {
+        let Some(guard) = self.try_lock().await? else { return Ok(None) };
+        let fence = guard.fence();
+        guard.run_and_release(async move { work(fence).await }).await.map(Some)
+    }
+
+    /// As `run_blocking` of a lock without fences, but also passes the fence to the work: `run_blocking(|fence, lost| …)`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the lock is acquired, dropping the future does not stop `work`. The lock is released when it returns.
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Fence, &LostSignal) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let guard = self.lock().await?;
+        let fence = guard.fence();
+        guard.run_on_thread_and_release(move |lost| work(fence, lost)).await
+    }
+}
+
+option_methods!([F] Mutex<F>, options);
+
+/// # Other settings
+impl<F: MaybeFence> Mutex<F> {
+    /// The same lock for a reader: any number of readers can hold it at once, but never together with an exclusive holder. See
+    /// [`RwMutex`](crate::RwMutex).
+    #[must_use]
+    pub fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// The same lock with `options` in place of all its options.
+    #[must_use]
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// The lock's name, as given. Go's redsync: `Mutex.Name`.
+    pub fn name(&self) -> &str {
+        match &self.name {
+            Ok(name) => name.as_str(),
+            Err((given, _)) => given,
+        }
+    }
+}
+
+/// # Using a lease from another process
+impl<F: MaybeFence> Mutex<F> {
     /// Takes over a lock that is already held: by another process that handed on its [`Lease`], or by a program that uses
     /// another library (see [`Lease::from_parts`]). Go's redsync: `WithValue`.
     ///
@@ -507,7 +507,9 @@ impl<F: MaybeFence> Mutex<F> {
         events::released(lease.name(), released.as_ref());
         released
     }
+}
 
+impl<F: MaybeFence> Mutex<F> {
     fn checked_name(&self) -> Result<&LockName, InvalidOption> {
         self.name.as_ref().map_err(|(_, invalid)| invalid.clone())
     }

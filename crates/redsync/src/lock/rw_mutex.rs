@@ -44,6 +44,7 @@ pub struct RwMutex {
     mutex: Mutex,
 }
 
+/// # Read-write locks
 impl Redsync {
     /// The lock called `name`, for readers and writers. The name is as in [`mutex`](Redsync::mutex).
     ///
@@ -54,11 +55,6 @@ impl Redsync {
 }
 
 impl RwMutex {
-    /// The lock's name, as given.
-    pub fn name(&self) -> &str {
-        self.mutex.name()
-    }
-
     /// The lock for a reader. It has the options of any [`Mutex`].
     pub fn read(&self) -> Mutex {
         self.mutex.clone().shared()
@@ -67,5 +63,10 @@ impl RwMutex {
     /// The lock for a writer. It has the options of any [`Mutex`].
     pub fn write(&self) -> Mutex {
         self.mutex.clone()
+    }
+
+    /// The lock's name, as given.
+    pub fn name(&self) -> &str {
+        self.mutex.name()
     }
 }

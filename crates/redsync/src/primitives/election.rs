@@ -49,8 +49,7 @@ pub struct Election {
     pub(crate) mutex: Mutex<Fence>,
 }
 
-option_methods!([] Election, mutex.options);
-
+/// # Leader election
 impl Redsync {
     /// The election called `name`: any text that can name a [mutex](Redsync::mutex).
     ///
@@ -60,30 +59,10 @@ impl Redsync {
     }
 }
 
+/// # Leading
 impl Election {
     /// How long a candidate pauses if no majority of nodes answers.
     const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-    /// The same election with `options` in place of all its options.
-    #[must_use]
-    pub fn with(self, options: LockOptions) -> Self {
-        Self { mutex: self.mutex.with(options) }
-    }
-
-    /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
-    ///
-    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by default.
-    ///
-    /// # Errors
-    ///
-    /// As [`Mutex::lock`](crate::Mutex::lock).
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. The candidate then leaves the queue.
-    pub async fn campaign(&self) -> Result<Leadership, Error> {
-        Ok(Leadership { guard: self.mutex.lock().await?, stop: Stop::default() })
-    }
 
     /// Does `work` while this candidate leads, and returns its result.
     ///
@@ -198,9 +177,38 @@ impl Election {
         Ok(won.map(|won| Leadership { stop: stop.clone(), ..won }))
     }
 
+    /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
+    ///
+    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by default.
+    ///
+    /// # Errors
+    ///
+    /// As [`Mutex::lock`](crate::Mutex::lock).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. The candidate then leaves the queue.
+    pub async fn campaign(&self) -> Result<Leadership, Error> {
+        Ok(Leadership { guard: self.mutex.lock().await?, stop: Stop::default() })
+    }
+}
+
+/// # Learning who leads
+impl Election {
     /// An [`Observer`], which reports who leads. It takes no part in the election.
     pub fn observe(&self) -> Observer {
         Observer::new(self.mutex.redsync.clone(), self.mutex.name())
+    }
+}
+
+option_methods!([] Election, mutex.options);
+
+/// # All options at once
+impl Election {
+    /// The same election with `options` in place of all its options.
+    #[must_use]
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { mutex: self.mutex.with(options) }
     }
 }
 
@@ -218,31 +226,13 @@ pub struct Leadership {
     pub(crate) stop: Stop,
 }
 
+/// # While leading
 impl Leadership {
     /// The number of this term. It is larger than that of every earlier leader; see [`Guard::fence`](crate::Guard::fence).
     ///
     /// Send it to each resource that the leader changes. A resource that compares terms can reject the late write of a former leader.
     pub const fn term(&self) -> Fence {
         self.guard.fence()
-    }
-
-    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost), and how long it
-    /// [lasts](crate::Guard::remaining).
-    pub const fn guard(&self) -> &Guard<Fence> {
-        &self.guard
-    }
-
-    /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see [`Guard::run`](crate::Guard::run).
-    ///
-    /// # Errors
-    ///
-    /// [`Lost`] if the leadership is lost before `work` completes.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future drops `work`. The leadership goes on.
-    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        self.guard.run(work).await
     }
 
     /// Completes when the `stop` of [`Election::lead_until`] has completed. The work should then finish and
@@ -265,6 +255,28 @@ impl Leadership {
             let _ = leadership.resign().await;
         }
         Ok(output)
+    }
+
+    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost), and how long it
+    /// [lasts](crate::Guard::remaining).
+    pub const fn guard(&self) -> &Guard<Fence> {
+        &self.guard
+    }
+}
+
+/// # After `campaign`
+impl Leadership {
+    /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see [`Guard::run`](crate::Guard::run).
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the leadership is lost before `work` completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`. The leadership goes on.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
+        self.guard.run(work).await
     }
 
     /// Ends the leadership. The next candidate leads after one round trip.

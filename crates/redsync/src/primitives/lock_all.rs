@@ -22,7 +22,7 @@ use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::{Fence, InvalidOption, Outlook};
 use crate::redsync::Redsync;
 use crate::settings::Settings;
-use crate::wait::{TryLimit, WaitLimit};
+use crate::wait::{TryLimit, Wait, WaitLimit};
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
 ///
@@ -38,8 +38,7 @@ pub struct LockAll<F = ()> {
     fence: PhantomData<F>,
 }
 
-option_methods!([F] LockAll<F>, options);
-
+/// # Several locks at once
 impl Redsync {
     /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex); their order does not matter.
     ///
@@ -65,42 +64,8 @@ impl Redsync {
     }
 }
 
-impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be compared.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-    /// # let update = |_account: &str, _fence: redsync::Fence| ();
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let guards = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced().lock().await?;
-    /// for guard in &guards {
-    ///     update(guard.name().as_str(), guard.fence());
-    /// }
-    /// guards.unlock().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn fenced(self) -> LockAll<Fence> {
-        let Self { mutexes, options, caller, fence: PhantomData } = self;
-        LockAll { mutexes, options, caller, fence: PhantomData }
-    }
-}
-
+/// # Getting guards
 impl<F: MaybeFence> LockAll<F> {
-    /// The same locks, for a `caller` that waits outside of the task that acquires them.
-    #[cfg(feature = "blocking")]
-    pub(crate) fn for_caller(self, caller: Caller) -> Self {
-        Self { caller: Some(caller), ..self }
-    }
-
-    /// The same locks with `options` in place of all their options.
-    #[must_use]
-    pub fn with(mut self, options: LockOptions) -> Self {
-        self.options = options;
-        self
-    }
-
     /// Acquires all locks. If some are taken, waits for each of them in the queue; [`wait`](LockAll::wait) limits the whole call.
     ///
     /// If all locks are free, this takes no longer than for one. Otherwise the client keeps the locks that come before the first
@@ -119,6 +84,19 @@ impl<F: MaybeFence> LockAll<F> {
         let mut call = OrderedAcquisition::begin(self)?;
         let locked = Box::pin(call.lock()).await;
         call.end(locked)?.fenced()
+    }
+
+    /// Acquires all locks if they are free, without waiting. A taken lock is an error; see [`Mutex::lock_now`](crate::Mutex::lock_now).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The caller then holds none.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`try_lock`](LockAll::try_lock).
+    pub async fn lock_now(&self) -> Result<Guards<F>, Error> {
+        self.clone().wait(Wait::tries(1)).lock().await
     }
 
     /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and then holds none.
@@ -141,6 +119,49 @@ impl<F: MaybeFence> LockAll<F> {
             Err(Error::Taken { .. }) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// # Fencing
+impl LockAll {
+    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be compared.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # let update = |_account: &str, _fence: redsync::Fence| ();
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let guards = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced().lock().await?;
+    /// for guard in &guards {
+    ///     update(guard.name().as_str(), guard.fence());
+    /// }
+    /// guards.unlock().await?;
+    /// # Ok::<(), redsync::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn fenced(self) -> LockAll<Fence> {
+        let Self { mutexes, options, caller, fence: PhantomData } = self;
+        LockAll { mutexes, options, caller, fence: PhantomData }
+    }
+}
+
+option_methods!([F] LockAll<F>, options);
+
+/// # All options at once
+impl<F: MaybeFence> LockAll<F> {
+    /// The same locks with `options` in place of all their options.
+    #[must_use]
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+}
+
+impl<F: MaybeFence> LockAll<F> {
+    /// The same locks, for a `caller` that waits outside of the task that acquires them.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn for_caller(self, caller: Caller) -> Self {
+        Self { caller: Some(caller), ..self }
     }
 }
 

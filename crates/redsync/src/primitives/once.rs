@@ -80,8 +80,7 @@ enum Cadence {
     Time(ScheduledTime),
 }
 
-option_methods!([] Once, mutex.options);
-
+/// # Jobs with a period
 impl Redsync {
     /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000 days.
     ///
@@ -91,39 +90,8 @@ impl Redsync {
     }
 }
 
+/// # Running the job
 impl Once {
-    const fn new(mutex: Mutex, cadence: Cadence) -> Self {
-        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None }
-    }
-
-    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
-    /// With a schedule, the default is until the next time. If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
-    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
-    pub fn with(mut self, options: LockOptions) -> Self {
-        self.mutex = self.mutex.with(options);
-        self
-    }
-
-    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all. Default: it is recorded after
-    /// the work, and runs at least once.
-    pub fn at_most_once(self) -> Self {
-        Self { at_most_once: true, ..self }
-    }
-
-    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it.
-    ///
-    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By default it
-    /// then runs, or with [`at_most_once`](Once::at_most_once) fails.
-    ///
-    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
-    /// [`at_most_once`](Once::at_most_once), it does not end earlier.
-    ///
-    /// A node that restarted and still has the record of an earlier run counts as having kept its data. That is not enough for
-    /// [`at_most_once`](Once::at_most_once), because its last writes may be missing.
-    pub fn run_if_unknown(self, runs: bool) -> Self {
-        Self { runs_if_unknown: Some(runs), ..self }
-    }
-
     /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`. Returns `None` if the job has
     /// run.
     ///
@@ -217,7 +185,75 @@ impl Once {
         let limit = if call.arrival.has_waited_out_doubt { TryLimit::None } else { wait.first_try(began) };
         Ok(Some((call, guard, limit)))
     }
+}
 
+/// # Checking whether it has run
+impl Once {
+    /// True if the job has run, and is not due again. It takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`] as [`begin`](Once::begin), and [`Error::InvalidOption`].
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn is_done(&self) -> Result<bool, Error> {
+        Ok(matches!(self.records()?.query(None).await?, JobStatus::Done(_)))
+    }
+
+    /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As [`is_done`](Once::is_done).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn last_run(&self) -> Result<Option<LastRun>, Error> {
+        match self.records()?.query(None).await? {
+            JobStatus::Due(_) => Ok(None),
+            JobStatus::Done(last) => Ok(last),
+        }
+    }
+}
+
+/// # Job options
+impl Once {
+    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all. Default: it is recorded after
+    /// the work, and runs at least once.
+    pub fn at_most_once(self) -> Self {
+        Self { at_most_once: true, ..self }
+    }
+
+    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it.
+    ///
+    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By default it
+    /// then runs, or with [`at_most_once`](Once::at_most_once) fails.
+    ///
+    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
+    /// [`at_most_once`](Once::at_most_once), it does not end earlier.
+    ///
+    /// A node that restarted and still has the record of an earlier run counts as having kept its data. That is not enough for
+    /// [`at_most_once`](Once::at_most_once), because its last writes may be missing.
+    pub fn run_if_unknown(self, runs: bool) -> Self {
+        Self { runs_if_unknown: Some(runs), ..self }
+    }
+
+    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
+    /// With a schedule, the default is until the next time. If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
+    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
+    pub fn with(mut self, options: LockOptions) -> Self {
+        self.mutex = self.mutex.with(options);
+        self
+    }
+}
+
+option_methods!([] Once, mutex.options);
+
+/// # For a caller that takes the job's lock itself
+impl Once {
     /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns `None` if the job has run.
     ///
     /// # Errors
@@ -273,6 +309,25 @@ impl Once {
         inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
     }
 
+    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.
+    ///
+    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done) checks without that effect.
+    ///
+    /// # Errors
+    ///
+    /// As [`is_done`](Once::is_done).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point.
+    pub async fn scheduled(&self) -> Result<Option<Duration>, Error> {
+        let records = self.records()?;
+        let status = records.query(None).await?;
+        // If this fails, the job may be due early.
+        records.in_time(records.record_call(&status)).await;
+        Ok(if let JobStatus::Due(due) = status { Some(due.time) } else { None })
+    }
+
     /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released if the job has run.
     ///
     /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`. If it returns `None`, the job
@@ -291,6 +346,12 @@ impl Once {
         let waited = self.mutex.redsync.engine.clock.now().saturating_since(arrival.at);
         let job = self.for_call_at(came_in.unwrap_or_else(|| self.wall_clock().saturating_sub(waited)))?;
         job.turn(guard, came_in, arrival, TryLimit::None).await
+    }
+}
+
+impl Once {
+    const fn new(mutex: Mutex, cadence: Cadence) -> Self {
+        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None }
     }
 
     async fn turn(
@@ -328,54 +389,6 @@ impl Once {
             events::job_in_doubt(&records.job, true);
         }
         Ok(Some(Turn { guard, record: PendingRecord { records, began, scheduled, guess, recorded_until } }))
-    }
-
-    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.
-    ///
-    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done) checks without that effect.
-    ///
-    /// # Errors
-    ///
-    /// As [`is_done`](Once::is_done).
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point.
-    pub async fn scheduled(&self) -> Result<Option<Duration>, Error> {
-        let records = self.records()?;
-        let status = records.query(None).await?;
-        // If this fails, the job may be due early.
-        records.in_time(records.record_call(&status)).await;
-        Ok(if let JobStatus::Due(due) = status { Some(due.time) } else { None })
-    }
-
-    /// True if the job has run, and is not due again. It takes no lock, and changes nothing.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NoQuorum`] as [`begin`](Once::begin), and [`Error::InvalidOption`].
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point.
-    pub async fn is_done(&self) -> Result<bool, Error> {
-        Ok(matches!(self.records()?.query(None).await?, JobStatus::Done(_)))
-    }
-
-    /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes nothing.
-    ///
-    /// # Errors
-    ///
-    /// As [`is_done`](Once::is_done).
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point.
-    pub async fn last_run(&self) -> Result<Option<LastRun>, Error> {
-        match self.records()?.query(None).await? {
-            JobStatus::Due(_) => Ok(None),
-            JobStatus::Done(last) => Ok(last),
-        }
     }
 
     /// The job's lock.
@@ -495,28 +508,8 @@ pub struct Turn {
     record: PendingRecord,
 }
 
+/// # Working and finishing
 impl Turn {
-    /// The lock that the job runs under.
-    pub const fn guard(&self) -> &Guard {
-        &self.guard
-    }
-
-    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
-    ///
-    /// With a period, it is the caller's arrival plus an eleventh of a period,
-    /// rounded down to a multiple of the period.
-    ///
-    /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day when clocks go
-    /// forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
-    pub fn scheduled(&self) -> Duration {
-        self.record.scheduled
-    }
-
-    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it is due.
-    pub const fn guess(&self) -> Option<Guess> {
-        self.record.guess
-    }
-
     /// Runs `work` while the lock is held; see [`Guard::run`].
     ///
     /// # Errors
@@ -555,7 +548,34 @@ impl Turn {
         };
         _ = ended.inspect_err(events::done_unreleased);
     }
+}
 
+/// # About this run
+impl Turn {
+    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
+    ///
+    /// With a period, it is the caller's arrival plus an eleventh of a period,
+    /// rounded down to a multiple of the period.
+    ///
+    /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day when clocks go
+    /// forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
+    pub fn scheduled(&self) -> Duration {
+        self.record.scheduled
+    }
+
+    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it is due.
+    pub const fn guess(&self) -> Option<Guess> {
+        self.record.guess
+    }
+
+    /// The lock that the job runs under.
+    pub const fn guard(&self) -> &Guard {
+        &self.guard
+    }
+}
+
+/// # Taking the turn apart
+impl Turn {
     /// Ends the turn without recording anything, and returns the lock.
     pub fn into_guard(self) -> Guard {
         self.guard

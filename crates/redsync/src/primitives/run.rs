@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::error::Error;
-use crate::lock::fenced::MaybeFence;
 use crate::primitives::guards::{Guards, LostSignals};
 use crate::primitives::lock_all::LockAll;
 use crate::primitives::semaphore::{Permit, Semaphore};
 use crate::protocol::Fence;
-use crate::wait::Wait;
 
+/// # Running work under the locks
 impl LockAll {
     /// Acquires all locks as [`lock`](LockAll::lock) does, [runs](Guards::run) `work` under them, and releases them. Returns the work's
     /// result even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
@@ -65,6 +64,7 @@ impl LockAll {
     }
 }
 
+/// # Running work with fences
 impl LockAll<Fence> {
     /// As `run` of locks without fences, but passes the work the fence of each lock, by the lock's name.
     ///
@@ -135,21 +135,7 @@ impl LockAll<Fence> {
     }
 }
 
-impl<F: MaybeFence> LockAll<F> {
-    /// Acquires all locks if they are free, without waiting. A taken lock is an error; see [`Mutex::lock_now`](crate::Mutex::lock_now).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The caller then holds none.
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`try_lock`](LockAll::try_lock).
-    pub async fn lock_now(&self) -> Result<Guards<F>, Error> {
-        self.clone().wait(Wait::tries(1)).lock().await
-    }
-}
-
+/// # Running work in a slot
 impl Semaphore {
     /// Waits for a permit, [runs](Permit::run) `work` under it, and releases it. Returns the work's result even if the release fails, as
     /// [`Mutex::run`](crate::Mutex::run) does.
@@ -205,6 +191,7 @@ impl Semaphore {
     }
 }
 
+/// # Running work with a fence
 impl Semaphore<Fence> {
     /// As `run` of a semaphore without fences, but passes the work its slot and that slot's fence: `run(|slot, fence| async move { … })`.
     ///

@@ -60,8 +60,7 @@ pub struct Semaphore<F = ()> {
     caller: Option<Caller>,
 }
 
-option_methods!([F] Semaphore<F>, mutex.options);
-
+/// # Semaphores
 impl Redsync {
     /// The semaphore called `name`, with 1 to 256 `slots`: the number of callers that can work at a time. The name is as in
     /// [`mutex`](Redsync::mutex).
@@ -72,30 +71,8 @@ impl Redsync {
     }
 }
 
-impl Semaphore {
-    /// The same semaphore, with a [`Fence`] for each slot that a permit has; see [`Mutex::fenced`].
-    ///
-    /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about each other. So a resource must compare them
-    /// for each slot, by the pair of [slot](Permit::slot) and fence. It can then reject a late write of a former holder of that slot.
-    pub fn fenced(self) -> Semaphore<Fence> {
-        let Self { mutex, slots, caller } = self;
-        Semaphore { mutex: mutex.fenced(), slots, caller }
-    }
-}
-
+/// # Getting a permit
 impl<F: MaybeFence> Semaphore<F> {
-    /// The same semaphore, for a `caller` that waits outside of the task that acquires the permit.
-    #[cfg(feature = "blocking")]
-    pub(crate) fn for_caller(self, caller: Caller) -> Self {
-        Self { caller: Some(caller), ..self }
-    }
-
-    /// The same semaphore with `options` in place of all its options.
-    #[must_use]
-    pub fn with(self, options: LockOptions) -> Self {
-        Self { mutex: self.mutex.with(options), ..self }
-    }
-
     /// Waits for a permit. If all slots are free, this takes one round trip, and up to three if some are taken.
     ///
     /// A caller that has all permits itself waits for ever, unless [`wait`](Semaphore::wait) sets a limit.
@@ -112,17 +89,17 @@ impl<F: MaybeFence> Semaphore<F> {
         self.acquire_many(1).await
     }
 
-    /// Waits for `permits` permits, all or none, in one [`Permit`]. Later callers wait until this one has them.
+    /// Acquires a permit if a slot is free, without waiting. It is an error if none is; see [`Mutex::lock_now`].
     ///
     /// # Errors
     ///
-    /// As [`acquire`](Semaphore::acquire), and [`Error::InvalidOption`] for 0 permits, or for more than there are slots.
+    /// [`Error::Taken`] if all slots are taken, and those of [`try_acquire`](Semaphore::try_acquire).
     ///
     /// # Cancel safety
     ///
-    /// As [`acquire`](Semaphore::acquire).
-    pub async fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
-        Permit::of(self.begin(permits)?.acquire().await?)
+    /// As [`try_acquire`](Semaphore::try_acquire).
+    pub async fn acquire_now(&self) -> Result<Permit<F>, Error> {
+        Permit::of(self.begin(1)?.try_acquire().await?)
     }
 
     /// Acquires a permit if a slot is free, without waiting. Returns `None` if all are taken.
@@ -138,6 +115,19 @@ impl<F: MaybeFence> Semaphore<F> {
     /// May be dropped at any point. The background releases what the nodes have granted.
     pub async fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
         self.try_acquire_many(1).await
+    }
+
+    /// Waits for `permits` permits, all or none, in one [`Permit`]. Later callers wait until this one has them.
+    ///
+    /// # Errors
+    ///
+    /// As [`acquire`](Semaphore::acquire), and [`Error::InvalidOption`] for 0 permits, or for more than there are slots.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`acquire`](Semaphore::acquire).
+    pub async fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
+        Permit::of(self.begin(permits)?.acquire().await?)
     }
 
     /// Acquires `permits` permits if that many slots are free, without waiting. Returns `None` if not.
@@ -156,18 +146,36 @@ impl<F: MaybeFence> Semaphore<F> {
             Err(error) => Err(error),
         }
     }
+}
 
-    /// Acquires a permit if a slot is free, without waiting. It is an error if none is; see [`Mutex::lock_now`].
+/// # Fencing
+impl Semaphore {
+    /// The same semaphore, with a [`Fence`] for each slot that a permit has; see [`Mutex::fenced`].
     ///
-    /// # Errors
-    ///
-    /// [`Error::Taken`] if all slots are taken, and those of [`try_acquire`](Semaphore::try_acquire).
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`try_acquire`](Semaphore::try_acquire).
-    pub async fn acquire_now(&self) -> Result<Permit<F>, Error> {
-        Permit::of(self.begin(1)?.try_acquire().await?)
+    /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about each other. So a resource must compare them
+    /// for each slot, by the pair of [slot](Permit::slot) and fence. It can then reject a late write of a former holder of that slot.
+    pub fn fenced(self) -> Semaphore<Fence> {
+        let Self { mutex, slots, caller } = self;
+        Semaphore { mutex: mutex.fenced(), slots, caller }
+    }
+}
+
+option_methods!([F] Semaphore<F>, mutex.options);
+
+/// # All options at once
+impl<F: MaybeFence> Semaphore<F> {
+    /// The same semaphore with `options` in place of all its options.
+    #[must_use]
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { mutex: self.mutex.with(options), ..self }
+    }
+}
+
+impl<F: MaybeFence> Semaphore<F> {
+    /// The same semaphore, for a `caller` that waits outside of the task that acquires the permit.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn for_caller(self, caller: Caller) -> Self {
+        Self { caller: Some(caller), ..self }
     }
 
     fn begin(&self, permits: u32) -> Result<PermitAcquisition, Error> {
@@ -192,24 +200,8 @@ impl<F: MaybeFence> Permit<F> {
     }
 }
 
+/// # Working and releasing
 impl<F> Permit<F> {
-    /// The number of the slot, from 0 to one less than the number of slots. No other valid permit has it. If this permit has
-    /// several slots, this is the lowest.
-    pub fn slot(&self) -> u32 {
-        self.slots().next().unwrap_or_default()
-    }
-
-    /// The numbers of all slots that this permit has, from the lowest on.
-    pub fn slots(&self) -> impl Iterator<Item = u32> {
-        self.guards.iter().filter_map(|guard| guard.name().slot_number())
-    }
-
-    /// The locks behind the permit, one for each slot. They show when the permit [is lost](Guards::lost), and how long it
-    /// [lasts](Guards::remaining).
-    pub const fn guards(&self) -> &Guards<F> {
-        &self.guards
-    }
-
     /// Runs `work` while the permit is valid, and drops it when the permit is lost; see [`Guards::run`].
     ///
     /// # Errors
@@ -235,18 +227,42 @@ impl<F> Permit<F> {
     pub async fn release(self) -> Result<(), Error> {
         self.guards.unlock().await
     }
+}
 
-    /// Converts the permit into the locks behind it, for code that takes any [`Guards`].
-    pub fn into_guards(self) -> Guards<F> {
-        self.guards
+/// # Slots
+impl<F> Permit<F> {
+    /// The number of the slot, from 0 to one less than the number of slots. No other valid permit has it. If this permit has
+    /// several slots, this is the lowest.
+    pub fn slot(&self) -> u32 {
+        self.slots().next().unwrap_or_default()
+    }
+
+    /// The numbers of all slots that this permit has, from the lowest on.
+    pub fn slots(&self) -> impl Iterator<Item = u32> {
+        self.guards.iter().filter_map(|guard| guard.name().slot_number())
     }
 }
 
+/// # Fencing
 impl Permit<Fence> {
     /// The fence of each slot, with the slot's number: `(slot, fence)`. It orders the holders of **that slot only**; see
     /// [`Semaphore::fenced`].
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
         self.guards.iter().filter_map(fence)
+    }
+}
+
+/// # The locks of the slots
+impl<F> Permit<F> {
+    /// The locks behind the permit, one for each slot. They show when the permit [is lost](Guards::lost), and how long it
+    /// [lasts](Guards::remaining).
+    pub const fn guards(&self) -> &Guards<F> {
+        &self.guards
+    }
+
+    /// Converts the permit into the locks behind it, for code that takes any [`Guards`].
+    pub fn into_guards(self) -> Guards<F> {
+        self.guards
     }
 }

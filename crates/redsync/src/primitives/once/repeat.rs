@@ -13,6 +13,7 @@ use crate::primitives::stop::Stop;
 use crate::protocol::{InvalidOption, ScheduledTime};
 use crate::redsync::Redsync;
 
+/// # Jobs with a schedule
 impl Redsync {
     /// The job called `name`, which runs once at each time of `schedule`. [`repeat`](Once::repeat) calls it at
     /// these times. With another scheduler, call [`run`](Once::run).
@@ -27,6 +28,7 @@ impl Redsync {
     }
 }
 
+/// # Running the job at each scheduled time
 impl Once {
     /// Runs `work` at each time of the [schedule](Redsync::once_at), on one of the machines that call this,
     /// until `stop` completes. The work gets its [scheduled time](Turn::scheduled).
