@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Guard, Redsync, RuntimeThread};
+use super::{Guard, Redsync, RuntimeThread, reconnect_and_extend};
 use crate::engine::caller::Caller;
 use crate::error::{Error, Lost};
 use crate::lock::fenced::{MaybeFence, Sealed};
@@ -166,9 +166,9 @@ impl<F> Guards<F> {
         let Some(Guard { thread, .. }) = self.guards.first() else { return Ok(()) };
         let states: Vec<_> = self.iter().map(|guard| guard.guard.state()).collect();
         thread.wait_for(async move {
-            let extending = states.into_iter().map(|state| async move {
-                state.reconnect().await;
-                state.extend(state.config.timing.expiry).await
+            let extending = states.into_iter().map(|state| {
+                let expiry = state.config.timing.expiry;
+                reconnect_and_extend(state, expiry)
             });
             join_all(extending).await.into_iter().collect()
         })

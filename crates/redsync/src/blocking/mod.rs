@@ -45,6 +45,7 @@ use crate::admin::inspect::{HealthWarning, Inspection};
 use crate::admin::list::Listing;
 use crate::clock::until;
 use crate::engine::caller::Caller;
+use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard as AsyncGuard;
@@ -420,11 +421,7 @@ impl<F> Guard<F> {
 
     /// Extends or shortens the lock to `expiry` from now on; see [`redsync::Guard::extend_by`](crate::Guard::extend_by).
     pub fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
-        let (state, expiry) = (self.guard.state(), Expiry::new(expiry)?);
-        self.thread.wait_for(async move {
-            state.reconnect().await;
-            state.extend(expiry).await
-        })
+        self.thread.wait_for(reconnect_and_extend(self.guard.state(), Expiry::new(expiry)?))
     }
 }
 
@@ -469,6 +466,12 @@ impl<F> fmt::Debug for Guard<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.guard.fmt(f)
     }
+}
+
+/// Extends a guard's leases. It owns `state`, so that it can run on redsync's thread.
+async fn reconnect_and_extend(state: Arc<TokenState>, expiry: Expiry) -> Result<(), Error> {
+    state.reconnect().await;
+    state.extend(expiry).await
 }
 
 /// The thread that runs the connections and the background work.
