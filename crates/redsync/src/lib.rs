@@ -1,5 +1,5 @@
 //! A distributed lock on Redis or Valkey: on one server, or on several independent servers of which a majority must agree
-//! ([Redlock]). Programs that use Go's redsync, redis-py or node-redlock can share locks with it on the same servers.
+//! ([Redlock]). Programs that use rslock, Go's redsync, redis-py or node-redlock can share locks with it on the same servers.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -16,30 +16,40 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # How to
+//! # What most programs need
 //!
 //! | to | use |
 //! | --- | --- |
+//! | connect, once for the whole process | [`Redsync::connect`] |
+//! | name a lock | [`Redsync::mutex`] |
+//! | limit the wait for it, which by default has no limit | [`Mutex::wait`], as in `.wait(Duration::from_secs(30))` |
 //! | lock, work and release | [`Mutex::run`] |
-//! | do the same with work that blocks | [`Mutex::run_blocking`] |
-//! | lock, and wait if it is taken | [`Mutex::lock`] |
-//! | limit the wait | `redsync.mutex("lock:x").wait(Duration::from_secs(30))`; see [`Wait`] |
 //! | skip the work if the lock is taken | [`Mutex::try_run`] |
+//! | lock, and get a [`Guard`] to release later | [`Mutex::lock`] |
+//! | reject late writes of paused holders, with a fencing token | [`Mutex::fenced`] |
+//! | run a job on one machine in each period | [`Redsync::once`]; with a crontab's schedule, `Redsync::once_at` (feature `schedule`) |
+//! | elect a leader, and learn who leads | [`Redsync::election`] |
+//! | tell a taken lock from a lost one, or from an outage | [`Error`], by its [`kind`](Error::kind) |
+//!
+//! # Other tasks
+//!
+//! | to | use |
+//! | --- | --- |
+//! | run work that blocks under a lock | [`Mutex::run_blocking`] |
 //! | fail at once if the lock is taken | [`Mutex::lock_now`] |
+//! | wait by retries, with delays of your choice | [`Wait`] |
+//! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
+//! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
+//! | compare fencing tokens in a resource of your own | [`FenceCheck`] |
+//! | keep a short job from running again at once | [`Mutex::hold_at_least`] |
 //! | let readers hold a lock together, and writers alone | [`Redsync::rw_mutex`] |
 //! | hold several locks at once | [`Redsync::lock_all`] |
 //! | let up to K callers work at once | [`Redsync::semaphore`] |
-//! | keep a short job from running again at once | [`Mutex::hold_at_least`] |
-//! | run a scheduled job on one machine | `Redsync::once_at` (feature `schedule`), or by a period [`Redsync::once`] |
-//! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
-//! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
-//! | reject late writes of paused holders | [`Mutex::fenced`], [`FenceCheck`] |
-//! | elect a leader, and learn who leads | [`Redsync::election`] |
+//! | lock without async | `redsync::blocking` (feature `blocking`) |
+//! | lock on one machine, without a server | [`Redsync::connect`] with `sqlite:///PATH` (feature `sqlite`) |
 //! | hand a held lock to another process | [`Guard::into_lease`], [`Mutex::adopt`] |
 //! | see who holds a lock, or which are held | [`Redsync::inspect`], [`Redsync::list`] |
 //! | take a lock from a holder that hangs | [`Mutex::force_unlock`] |
-//! | lock without async | `redsync::blocking` (feature `blocking`) |
-//! | lock on one machine, without a server | [`Redsync::connect`] with `sqlite:///PATH` (feature `sqlite`) |
 //!
 //! # Guarantees
 //!

@@ -1,7 +1,7 @@
 //! The client and its builder.
 //!
 //! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards share. The client's other methods,
-//! such as `mutex` and `inspect`, are defined next to the types that they return.
+//! such as `mutex` and `inspect`, are defined next to the types that they return. `shutdown.rs` ends a client.
 
 use std::fmt;
 use std::sync::Arc;

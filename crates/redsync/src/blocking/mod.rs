@@ -371,14 +371,14 @@ impl Guard<Fence> {
 impl<F> Guard<F> {
     /// A future that completes when the guard is no longer exclusive; see [`redsync::Guard::lost`](crate::Guard::lost).
     ///
-    /// Any executor can poll it on Linux and Android. Other systems need a tokio runtime for it. Without an executor, use
+    /// Any executor can poll it. Without an executor, use
     /// [`run`](Guard::run), check [`is_valid`](Guard::is_valid) before each critical step, or set [`on_lost`](Mutex::on_lost).
     pub fn lost(&self) -> LostSignal {
         self.guard.lost()
     }
 
-    /// A future that completes when the guard is at risk; see [`redsync::Guard::at_risk`](crate::Guard::at_risk). The same
-    /// executors can poll it as for [`lost`](Guard::lost).
+    /// A future that completes when the guard is at risk; see [`redsync::Guard::at_risk`](crate::Guard::at_risk). Any
+    /// executor can poll it.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
         self.guard.at_risk()
     }

@@ -18,7 +18,7 @@ use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
-/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate leads at a time.
+/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate leads at a time, within the [limits](#limits) below.
 ///
 /// [`lead`](Election::lead) runs the leader's work whenever this process leads. With [`observe`](Election::observe), any process
 /// can learn who leads, without taking part.
@@ -42,8 +42,19 @@ use crate::redsync::Redsync;
 /// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the same options. Do not use the
 /// name for other work: its holder would count as the leader.
 ///
-/// **Do not** elect a leader to divide work: take a lock for each part instead. Do not rely on an election alone to protect data:
-/// a paused leader can still write after its term, unless the resource compares [terms](Leadership::term).
+/// **Do not** elect a leader to divide work: take a lock for each part instead.
+///
+/// # Limits
+///
+/// Do not rely on an election alone to protect data. Let the resource compare [terms](Leadership::term), because two
+/// processes can act as the leader in these cases:
+///
+/// * A leader is paused, and resumes after its term. It can still write before it notices the loss.
+/// * A single server restarts and forgets the leader. A new candidate can then lead beside the old leader, until that one's next
+///   renewal. The [`restart_guard`](Election::restart_guard) prevents this. With one server, turn it on yourself.
+/// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without redsync's knowledge.
+///
+/// `docs/safety.md` in the repository has all limits of a lock.
 #[derive(Clone, Debug)]
 pub struct Election {
     pub(crate) mutex: Mutex<Fence>,

@@ -51,10 +51,19 @@ use crate::wait::{TryLimit, Wait};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. It is already due after more than two
-/// thirds of a period, if it has not been called for 2/7 of a period. So a daily job runs every day, even when clocks change, and
-/// after random delays of less than eight hours. No clock has to be right. All callers must use the same period: the shortest gap
-/// between two planned runs.
+/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No clock has to be right.
+/// All callers must use the same period: the shortest gap between two planned runs.
+///
+/// A scheduler may call a little early: after a random delay, or on the day when clocks go forward. So that such a call is not
+/// skipped, a job that is called rarely is due sooner. For a daily job:
+///
+/// | it is called | it is due again after |
+/// | --- | --- |
+/// | rarely, such as once a day | 16 hours, or two thirds of the period |
+/// | often, such as every hour | 24 hours |
+///
+/// "Often" means that another call was skipped in the last 7 hours (precisely, 2/7 of the period). Calls in the first third of
+/// a period do not count. So a daily job that is called once a day runs every day, if random delays stay below eight hours.
 ///
 /// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job must allow that. With
 /// [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may not be done at all.
@@ -450,6 +459,8 @@ impl Once {
 }
 
 /// A call of a job that may be due: what [`Once::call`] returns. It remembers when the caller arrived.
+///
+/// Only a caller that takes the job's lock itself needs it. Others use [`Once::run`] or [`Once::begin`].
 #[derive(Debug)]
 #[must_use = "a call does nothing until it begins"]
 pub struct JobCall {
@@ -554,8 +565,8 @@ impl Turn {
 impl Turn {
     /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
     ///
-    /// With a period, it is the caller's arrival plus an eleventh of a period,
-    /// rounded down to a multiple of the period.
+    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A caller that is slightly early,
+    /// by up to 1/11 of the period, gets the next multiple instead. So for an hourly job, each arrival from 09:55 to 10:54 gives 10:00.
     ///
     /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day when clocks go
     /// forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
