@@ -22,7 +22,7 @@ use crate::process::terminate::TerminationResult;
 use crate::report::{Failure, Report};
 use crate::store::nodes::Fleet;
 
-/// Campaigns and runs the command, again and again. See `docs/decisions.md#a-leader-whose-command-ends`.
+/// Campaigns and runs the command, again and again. See `docs/internals/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(
     fleet: &Fleet,
     args: &LeadArgs,

@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 
 /// Spawns and counts the background tasks of one [`Redsync`](crate::Redsync).
 ///
-/// Each task ends by itself, because all its requests have deadlines. `docs/decisions.md#background-work` says why there
+/// Each task ends by itself, because all its requests have deadlines. `docs/internals/decisions.md#background-work` says why there
 /// is not one task for all. Spawning never blocks. Outside of a runtime, tasks go to the runtime in which redsync was
 /// first used. If that runtime has ended, it drops them.
 #[derive(Default)]
