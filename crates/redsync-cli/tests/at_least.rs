@@ -11,7 +11,7 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let first = machine.run_sh("-q --expiry 3s --at-least 3s report", "echo first >> ran; exit 4");
         assert_eq!(first.code, Some(4), "{first}");
-        assert!(first.net < Duration::from_secs(3), "redsync waited: {first}");
+        assert!(first.net < Duration::from_secs(2), "redsync waited: {first}");
         let second = machine.run_sh("-q --try -E 9 report", "echo second >> ran");
         assert_eq!(second.code, Some(9), "{second}");
         let third = machine.run_sh("-q --expiry 1s report", "echo third >> ran");

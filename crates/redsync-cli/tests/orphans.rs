@@ -83,13 +83,14 @@ fn the_watchdog_kills_stubborn_processes_before_another_client_holds() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "trap '' TERM; sleep 60 & echo $! > grandchild; echo $$ > pid; while :; do sleep 0.02; done";
-    let running = machine.start_sh("--expiry 6s backup", script);
+    let running = machine.start_sh("--expiry 10s backup", script);
     let (grandchild, pid) = (machine.wait_for_file("grandchild"), machine.wait_for_file("pid"));
     kill_outright(running);
     assert!(is_alive(&grandchild), "the grandchild gets time to end by itself");
-    // Ignores zombies, which may wait for their parent, and stopped processes, which get SIGKILL next.
+    // Ignores zombies, which may wait for their parent, and stopped processes, which get SIGKILL next. On a busy machine, a process
+    // may wait for a processor while SIGSTOP (bit 18) or SIGKILL (bit 8) is pending. It executes nothing more.
     let runs = if cfg!(target_os = "linux") {
-        "grep -qs '^State:.[^TZX]' /proc/$pid/status"
+        "status=$(cat /proc/$pid/status) && ! echo \"$status\" | grep -qE '^State:.[TZX]|Pnd:.*([4-7c-f]..|[13579bdf])..$'"
     } else {
         "ps -o state= -p $pid | grep -q '^[^TZ]'"
     };

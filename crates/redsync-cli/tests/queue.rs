@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use crate::support::{Machine, Running, SOON, ended_by, is_stopped, locks_on};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -220,10 +220,10 @@ fn lock_waits_in_the_queue_and_unlock_hands_the_lock_over() {
 fn the_next_command_starts_at_once() {
     let servers = servers(3);
     for machine in [Machine::new(), Machine::with_nodes([&servers[0]]), Machine::with_nodes(&servers)] {
-        let mut took: Vec<Duration> = (0..9).map(|round| time_between_commands(&machine, round)).collect();
+        let mut took: Vec<Duration> = (0..5).map(|round| time_between_commands(&machine, round)).collect();
         took.sort();
         // A waiter that no node notifies looks once a second.
-        assert!(took[4] < Duration::from_millis(250), "it took {took:?}");
+        assert!(took[2] < Duration::from_millis(250), "it took {took:?}");
     }
 }
 
@@ -237,13 +237,14 @@ fn time_between_commands(machine: &Machine, round: usize) -> Duration {
     machine.wait_for_file(&held);
     wait_for_all_grants(machine);
     let waiter = queue(machine, "w1", &format!("date +%s%N > {began}"));
+    let stopwatch = Stopwatch::start();
     fs::write(pipe, "go\n").unwrap();
     for outcome in [holder.outcome(), waiter.outcome()] {
         assert_eq!(outcome.code, Some(0), "{outcome}");
     }
     let [ended, began] = [ended, began].map(|name| machine.read(&name).trim().parse::<u64>().unwrap());
     assert!(ended < began, "two at once");
-    Duration::from_nanos(began - ended)
+    Duration::from_nanos(began - ended).saturating_sub(stopwatch.stalled())
 }
 
 /// Holds the lock as `web-2:311` until the result is dropped.

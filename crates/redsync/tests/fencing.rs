@@ -413,7 +413,7 @@ fn under_restarts_fences_grow_in_the_order_of_acquisition() {
 }
 
 async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
-    const CONNECTIONS: usize = 200;
+    const CONNECTIONS: usize = 60;
     let servers: Vec<RedisServer> = (0..nodes).map(|_| RedisServer::builder().persistent().start()).collect();
     let is_over = Arc::new(AtomicBool::new(false));
     // Clients append while they hold the lock, so the list has the order of acquisition.

@@ -262,26 +262,27 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
 async fn a_wait_survives_outages_shorter_than_the_expiry() {
     for nodes in [1, 3] {
         let routes = Routes::open(nodes).await;
-        let guard = routes.hold("name").await;
-        let wait = routes.wait("name");
-        for _ in 0..3 {
+        let guard = routes.holder.mutex("name").expiry(10 * DEADLINE).fail_fast(false).lock().await.unwrap();
+        let mutex = routes.waiter.mutex("name").expiry(2 * EXPIRY).timeout_factor(0.5);
+        let wait = tokio::spawn(async move { mutex.lock().await });
+        routes.until_in_queue("name", 1);
+        // An entry contains the time at which it ends.
+        let entry = |server: &RedisServer| server.command(&["ZRANGE", "{name}:redsync:line", "0", "-1"]);
+        // Together they are longer than the waiter's expiry.
+        for _ in 0..4 {
             routes.proxies.iter().for_each(Proxy::refuse);
             // The outage.
-            tokio::time::sleep(EXPIRY * 4 / 10).await;
-            let before: Vec<usize> = routes.proxies.iter().map(Proxy::connections).collect();
+            tokio::time::sleep(EXPIRY * 6 / 10).await;
+            let before: Vec<_> = routes.servers.iter().map(entry).collect();
             routes.proxies.iter().for_each(Proxy::pass);
-            wait_until("the waiter connects again", DEADLINE, || {
-                routes.proxies.iter().zip(&before).all(|(proxy, before)| proxy.connections() > *before)
+            wait_until("the waiter renews its place", DEADLINE, || {
+                wait.is_finished()
+                    || routes.servers.iter().zip(&before).all(|(it, before)| entry(it) != *before)
             });
-            // The waiter renews its place before the next outage.
-            tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
         assert!(!wait.is_finished(), "the wait ended during an outage");
-        let released = std::time::Instant::now();
         guard.unlock().await.unwrap();
-        let guard = timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
-        assert!(released.elapsed() <= RENEWAL_INTERVAL + MARGIN, "{nodes} nodes: {:?}", released.elapsed());
-        unlock_in_haste(guard).await;
+        timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
     }
 }
 

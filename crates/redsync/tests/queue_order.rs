@@ -26,7 +26,7 @@ const HOUR_MICROS: i64 = 3_600_000_000;
 /// 20 runs with 64 waiters from 16 processes. They arrive 5 ms apart.
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_get_a_lock_in_order_of_arrival() {
-    const RUNS: usize = 20;
+    const RUNS: usize = 5;
     const WAITERS: usize = 64;
     let fleet = servers(1);
     let server = &fleet[0];

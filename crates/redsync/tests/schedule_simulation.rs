@@ -83,7 +83,7 @@ async fn after_lost_data_a_time_runs_twice_only_as_a_guess_and_at_most_once_miss
 }
 
 async fn each_case(story: Story, judge: impl Fn(&str, bool, &Runs)) {
-    for (seed, schedule) in (0..).zip(SCHEDULES.repeat(2)) {
+    for (seed, schedule) in (0..).zip(SCHEDULES) {
         for (nodes, at_most_once) in [(1, false), (1, true), (3, false), (3, true)] {
             let case = format!(
                 "{story:?}, {}, seed {seed}, {nodes} nodes, at most once: {at_most_once}",

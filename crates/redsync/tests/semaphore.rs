@@ -104,7 +104,7 @@ impl Room {
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_than_k_callers_work_and_no_slot_lies_idle() {
     for (servers, slots) in [(servers(1), 1), (servers(1), 3), (servers(3), 2), (servers(3), 5)] {
-        let room = Room::new(slots as usize);
+        let (room, stopwatch) = (Room::new(slots as usize), Stopwatch::start());
         let mut callers = JoinSet::new();
         for _ in 0..4 {
             let semaphore = connect(&servers).await.semaphore("render", slots);
@@ -130,7 +130,8 @@ async fn never_more_than_k_callers_work_and_no_slot_lies_idle() {
         );
         assert_eq!(room.entered(), 72);
         // Far less than on an idle machine, and more than callers reach that miss a release.
-        assert!(used > 0.25, "{nodes} nodes, {slots} slots: {used}");
+        let running = stopwatch.net().div_duration_f64(stopwatch.elapsed());
+        assert!(used > 0.25 * running, "{nodes} nodes, {slots} slots: {used}");
     }
 }
 
@@ -470,7 +471,7 @@ async fn a_free_slot_takes_one_round_trip() {
     let began = Stopwatch::start();
     let _permit = semaphore.acquire().await.unwrap();
 
-    assert!(began.net() < LATENCY * 2, "{:?}", began.elapsed());
+    assert!(began.net() < LATENCY * 3 / 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

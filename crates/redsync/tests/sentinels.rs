@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::support::timing::lost_on_time;
-use crate::support::{DEADLINE, timed_both_ways};
+use crate::support::{DEADLINE, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{RedisServer, Reply, Sentinels, wait_until};
@@ -338,9 +338,9 @@ async fn hung_sentinels_delay_no_lock() {
     let (began, mut slow) = (Instant::now(), 0);
     while began.elapsed() < Duration::from_secs(5) {
         let mutex = redsync.mutex("name").timeout_factor(0.25);
-        let (took, ()) = timed_both_ways(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
+        let (took, ()) = timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
         // A wait for the sentinels takes 200 ms.
-        slow += u32::from(took.real > Duration::from_millis(180));
+        slow += u32::from(took > Duration::from_millis(180));
     }
     // The first may wait for them, and one more may be slow because the machine is busy.
     assert!(slow <= 2, "{slow} locks were delayed");

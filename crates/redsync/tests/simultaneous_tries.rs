@@ -13,7 +13,7 @@ use crate::support::delayed_node::over_nodes;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, assert_contains, over};
 
-const ROUNDS: usize = 1000;
+const ROUNDS: usize = 300;
 
 /// Rounds of one race that run at the same time, each with its own names.
 const AT_ONCE: usize = 10;

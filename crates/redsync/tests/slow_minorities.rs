@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redsync_testkit::{Proxy, RedisServer, servers};
 
-use crate::support::{over, timed};
+use crate::support::{median, over, timed};
 
 /// How long a request may take here, which is the most that the library allows.
 const TIME_OUT: Duration = Duration::from_secs(2);
@@ -18,15 +18,15 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     mutex.clone().fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
     servers.iter().zip(&proxies).take(2).for_each(|(server, proxy)| out_of_order(server, proxy));
 
-    let mut fastest = Duration::MAX;
+    let mut times = Vec::new();
     for _ in 0..50 {
         let (took, ()) = timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
-        assert!(took < TIME_OUT, "a pair took {took:?}");
-        fastest = fastest.min(took);
+        assert!(took < TIME_OUT / 3, "a pair took {took:?}");
+        times.push(took);
     }
 
-    // A wait in each pair would last at least as long as that for a new connection.
-    assert!(fastest < Duration::from_millis(30), "the fastest pair took {fastest:?}");
+    // The shortest wait for a node: that for a new connection.
+    assert!(median(times.clone()) < Duration::from_millis(30), "{times:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
