@@ -9,17 +9,22 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 /// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it is neither.
-///
-/// A byte order mark stays. Without one, a zero byte in the first character shows UTF-16.
 pub fn decoded(bytes: &[u8]) -> Option<String> {
+    match utf_16(bytes) {
+        Some(units) => String::from_utf16(&units).ok(),
+        None => String::from_utf8(bytes.to_vec()).ok(),
+    }
+}
+
+/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero byte in its first character.
+pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
+        _ => return None,
     };
     // Drops an odd last byte: the caller may have read only the first half of a line end.
-    let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16(&units).ok()
+    Some(bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect())
 }
 
 /// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a message.

@@ -84,7 +84,12 @@ pub(crate) fn password_in(path: &Path) -> io::Result<String> {
 
 /// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes UTF-16.
 fn password_of(bytes: &[u8]) -> Result<String, &'static str> {
-    match decoded(bytes).ok_or("it is no text")?.trim_start_matches('\u{feff}').trim() {
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decoded(bytes),
+        // A password may contain any character, so a zero byte proves nothing.
+        _ => String::from_utf8(bytes.to_vec()).ok(),
+    };
+    match text.ok_or("it is no text")?.trim_start_matches('\u{feff}').trim() {
         "" => Err("it is empty"),
         lines if lines.contains(['\r', '\n']) => Err("it has several lines; write only the password into it"),
         password => Ok(password.to_owned()),

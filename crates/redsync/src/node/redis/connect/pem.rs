@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
-use crate::protocol::words::decoded;
+use crate::protocol::words::utf_16;
 
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
@@ -119,8 +119,14 @@ impl Pem {
         *first == tag
     }
 
+    /// The text around the sections may be damaged, so this does not fail.
     fn text(&self) -> String {
-        decoded(&self.content).unwrap_or_else(|| String::from_utf8_lossy(&self.content).into_owned())
+        let is_utf_16 =
+            matches!(*self.content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..]);
+        match utf_16(&self.content).filter(|_| is_utf_16) {
+            Some(units) => String::from_utf16_lossy(&units),
+            None => String::from_utf8_lossy(&self.content).into_owned(),
+        }
     }
 }
 
