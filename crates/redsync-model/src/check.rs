@@ -54,7 +54,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
     let others = [Restart::NAME, Acknowledgement::NAME, Several::NAME, Tries::NAME, AtLeast::NAME]
         .map(|name| (name, true));
-    let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, true));
+    let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, semaphore.is_quick));
     let schedules = schedule::ALL.into_iter().map(|schedule| (schedule.name, true));
     let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs).chain(schedules);
     all.filter(|(_, is_short)| *is_short || !is_quick).map(|(name, _)| name).collect()

@@ -26,6 +26,8 @@ const LOSSES: u8 = 1;
 pub(crate) struct Semaphore {
     pub(crate) name: &'static str,
     pub(crate) words: &'static str,
+    /// True if the search takes some seconds at most.
+    pub(crate) is_quick: bool,
     /// The slots that each caller asks for first. It needs as many, and takes any.
     first: [&'static [usize]; CALLERS],
     broken: Option<Rule>,
@@ -36,12 +38,14 @@ pub(crate) const ALL: [Semaphore; 2] = [
     Semaphore {
         name: "semaphore",
         words: "three callers that want one of two slots on three nodes",
+        is_quick: true,
         first: [&[0], &[0], &[1]],
         broken: None,
     },
     Semaphore {
         name: "semaphore-both",
         words: "the same, but two of them want both slots",
+        is_quick: false,
         first: [&[0], &[0, 1], &[0, 1]],
         broken: None,
     },
