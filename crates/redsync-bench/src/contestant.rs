@@ -82,7 +82,8 @@ impl Contestant {
             tokio::spawn(self.client.clone().repeat(names, begun + load.length))
         });
         let tasks = join_all(running).await;
-        // Releases and late replies in the background count for this round, and must not slow down the next one.
+        // Releases and late replies in the background count for this round, and must not slow down the next
+        // one.
         if let Client::Run(redsync) | Client::Dropped(redsync) = &self.client
             && !redsync.drain(EXPIRY).await
         {

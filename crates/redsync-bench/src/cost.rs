@@ -1,6 +1,8 @@
-//! Instructions and allocations of a pair, beside the floor's. No other work on the machine changes them much, so CI holds them.
+//! Instructions and allocations of a pair, beside the floor's. No other work on the machine changes them
+//! much, so CI holds them.
 //!
-//! This program runs itself under callgrind twice, with different numbers of pairs. The difference leaves out the start and the end.
+//! This program runs itself under callgrind twice, with different numbers of pairs. The difference leaves out
+//! the start and the end.
 
 use std::error::Error;
 use std::process::Command;

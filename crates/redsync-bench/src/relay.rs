@@ -1,7 +1,7 @@
 //! Adds latency between the clients and the servers.
 //!
-//! The relay is a child process, so its processor time does not count as the client's. The testkit's proxy is too coarse
-//! for this: it rounds each wait up to a whole millisecond, which can double a delay of 1 ms.
+//! The relay is a child process, so its processor time does not count as the client's. The testkit's proxy is
+//! too coarse for this: it rounds each wait up to a whole millisecond, which can double a delay of 1 ms.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};

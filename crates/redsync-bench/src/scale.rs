@@ -27,8 +27,8 @@ pub(crate) struct Options {
     rounds: Rounds,
 }
 
-/// Runs the measurement and prints a row for each number of names and tasks. Leaves out more tasks than names,
-/// because their locks are contended.
+/// Runs the measurement and prints a row for each number of names and tasks. Leaves out more tasks than
+/// names, because their locks are contended.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     report.begin("scale", "pairs with many names and many tasks, beside the bare redis crate")?;
     let servers = servers(options.nodes);

@@ -1,5 +1,5 @@
-//! Takes a lock for a subcommand. The library does the waiting. Beside it, this module inspects the lock once a second to
-//! show the progress, and cancels the wait on a signal.
+//! Takes a lock for a subcommand. The library does the waiting. Beside it, this module inspects the lock once
+//! a second to show the progress, and cancels the wait on a signal.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -36,7 +36,8 @@ use crate::text::names;
 pub(crate) enum HoldPolicy {
     /// Until it expires: nothing renews it.
     UntilExpiry,
-    /// As long as the guard renews it, and at most for `at_most`. After a release, it stays closed until `at_least` is over.
+    /// As long as the guard renews it, and at most for `at_most`. After a release, it stays closed until
+    /// `at_least` is over.
     Renewed { at_least: Option<Duration>, at_most: Option<Duration> },
 }
 
@@ -56,8 +57,8 @@ impl AcquireArgs {
     }
 }
 
-/// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once. Background tasks then leave the
-/// queue and release leases; `dispatch` waits for them.
+/// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once. Background tasks
+/// then leave the queue and release leases; `dispatch` waits for them.
 pub(crate) async fn acquire(
     fleet: &Fleet,
     name: &str,
@@ -166,8 +167,8 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     failure.with(&format!(" (waited {})", in_words(waited)))
 }
 
-/// The tokens that this call has drawn, the latest last. They identify its queue entry among waiters with the same label,
-/// and the locks that it already has.
+/// The tokens that this call has drawn, the latest last. They identify its queue entry among waiters with the
+/// same label, and the locks that it already has.
 #[derive(Clone, Default)]
 struct OwnTokens(Arc<Mutex<VecDeque<String>>>);
 
@@ -234,8 +235,8 @@ impl<'a> Waiting<'a> {
         Ok(Self { fleet, names, args, policy, slots: None, tokens: OwnTokens::default() })
     }
 
-    /// Returns how long the restart guard withholds the vote of a restarted node: as long as this lock may stay closed.
-    /// `None` if the guard is off.
+    /// Returns how long the restart guard withholds the vote of a restarted node: as long as this lock may
+    /// stay closed. `None` if the guard is off.
     fn restart_guard(&self) -> Option<Duration> {
         let at_least = match self.policy {
             HoldPolicy::Renewed { at_least, .. } => at_least.unwrap_or_default(),
@@ -244,7 +245,8 @@ impl<'a> Waiting<'a> {
         self.fleet.restart_guard_for(self.lease().max(at_least))
     }
 
-    /// If an option makes the restart guard longer than usual, returns that option, the guard's length, and the remedy.
+    /// If an option makes the restart guard longer than usual, returns that option, the guard's length, and
+    /// the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
         let (guard, most) = (self.restart_guard()?, self.fleet.max_expiry);
         let lease = most.unwrap_or(self.lease());
@@ -264,7 +266,8 @@ impl<'a> Waiting<'a> {
         Some((option, lease, remedy))
     }
 
-    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for longer than usual.
+    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for longer
+    /// than usual.
     fn advice_on_long_guard(&self) -> Option<String> {
         let (option, guard, remedy) = self.long_guard()?;
         Some(format!(

@@ -1,5 +1,5 @@
-//! The life of the process: parses the arguments, starts the runtime, opens the nodes, and runs the subcommand. At the end,
-//! it waits briefly for pending releases, and returns the exit code.
+//! The life of the process: parses the arguments, starts the runtime, opens the nodes, and runs the
+//! subcommand. At the end, it waits briefly for pending releases, and returns the exit code.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -195,8 +195,8 @@ async fn take_lock(
         never = reaper.reap() => match never {},
     };
     if let Command::Once(once) = command {
-        // Waits until the record of the run is on all nodes. On a bare majority, the loss of one node would let the job run
-        // again.
+        // Waits until the record of the run is on all nodes. On a bare majority, the loss of one node would
+        // let the job run again.
         let _ = signals
             .or_signal(fleet.wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX)).map(Ok))
             .await;
@@ -248,10 +248,10 @@ async fn finish(fleet: &Fleet, command: &Command, outcome: Result<Exit, Failure>
 /// How long warnings may delay the exit. The manual states this value.
 const LOG_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The file descriptors that the runtime, the local store and the start of a command need. Each node needs one more, and
-/// reports its own failure.
+/// The file descriptors that the runtime, the local store and the start of a command need. Each node needs
+/// one more, and reports its own failure.
 const FILES_AT_START: usize = 16;
 
-/// After a signal, redsync should end soon. This is enough to send every release, though not always to get the replies. A
-/// local store gets the usual time, because this process itself writes the release.
+/// After a signal, redsync should end soon. This is enough to send every release, though not always to get
+/// the replies. A local store gets the usual time, because this process itself writes the release.
 const DRAIN_AFTER_SIGNAL: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
 //! Detects a deadlock with the locks that enclosing `run` commands hold.
 //!
-//! Such a holder waits for its command, so the command must not wait for the same lock. Each `run` therefore adds its lock
-//! and token to an environment variable. A process may outlive the lock and keep the variable, so redsync checks on the
-//! nodes that the token still holds the lock.
+//! Such a holder waits for its command, so the command must not wait for the same lock. Each `run` therefore
+//! adds its lock and token to an environment variable. A process may outlive the lock and keep the variable,
+//! so redsync checks on the nodes that the token still holds the lock.
 
 use std::env;
 
@@ -62,8 +62,8 @@ impl Enclosing {
         json!(pairs[first..]).to_string()
     }
 
-    /// True if an enclosing `run` holds the lock `name` with `token`. For a shared lock, the nodes show [`Token::READERS`]
-    /// instead of a reader's own token.
+    /// True if an enclosing `run` holds the lock `name` with `token`. For a shared lock, the nodes show
+    /// [`Token::READERS`] instead of a reader's own token.
     fn has(&self, name: &str, token: &str) -> bool {
         let is_reader = |own: &str| Token::from_text(own).is_ok_and(|own| own.is_shared());
         let is_own = |own: &str| own == token || token == Token::READERS && is_reader(own);
@@ -120,7 +120,8 @@ pub(crate) async fn refuse_full(
     }
 }
 
-/// The longest value of the variable, because the kernel limits it to 128 KiB. Deeper nesting drops the outermost locks.
+/// The longest value of the variable, because the kernel limits it to 128 KiB. Deeper nesting drops the
+/// outermost locks.
 const MAX_BYTES: usize = 100_000;
 
 #[cfg(test)]

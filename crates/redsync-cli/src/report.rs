@@ -1,5 +1,5 @@
-//! Output: results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand returns a [`Failure`], callers
-//! add context to it, and [`Report`] prints it once.
+//! Output: results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand returns a
+//! [`Failure`], callers add context to it, and [`Report`] prints it once.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -25,7 +25,8 @@ impl Report {
         Self { json, quiet, verbose: false }
     }
 
-    /// The same, but without notes unless stderr is a terminal or `--verbose` is set, because cron mails all output.
+    /// The same, but without notes unless stderr is a terminal or `--verbose` is set, because cron mails all
+    /// output.
     pub(crate) fn if_interactive(self) -> Self {
         Self { quiet: self.quiet || !(self.verbose || io::stderr().is_terminal()), ..self }
     }
@@ -253,7 +254,8 @@ pub(crate) fn with_next_step(error: &Error) -> String {
     format!("{error}{}", if needs_doctor(error) { RUN_DOCTOR } else { "" })
 }
 
-/// True if no quorum replied. Missing permissions are an exception: their message ends with a command to copy.
+/// True if no quorum replied. Missing permissions are an exception: their message ends with a command to
+/// copy.
 fn needs_doctor(error: &Error) -> bool {
     let has_acl_command =
         |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.has_acl_command());

@@ -1,4 +1,5 @@
-//! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can take locks.
+//! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can take
+//! locks.
 
 use std::time::Duration;
 

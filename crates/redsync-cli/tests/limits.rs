@@ -58,7 +58,8 @@ fn a_clean_up_in_another_session_gets_no_sigterm() {
 
 #[test]
 fn what_a_command_starts_to_clean_up_gets_no_sigterm() {
-    // `timeout` leaves the command's group. The many processes make the search for such ones slower than the trap.
+    // `timeout` leaves the command's group. The many processes make the search for such ones slower than the
+    // trap.
     let script = "trap 'timeout 60 sleep 0.2 && echo cleaned; exit' TERM; for i in $(seq 200); do sleep 60 & done; wait";
     let outcome = Machine::new().run_sh("-q --expiry 12s --max-hold 12s backup", script);
     assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(74), "cleaned\n"), "{outcome}");

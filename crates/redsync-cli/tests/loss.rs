@@ -182,7 +182,8 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let expiry = Duration::from_secs(6);
-    // The command ignores SIGTERM. The subshell avoids vfork(2), during which a stopped dash does not show as stopped.
+    // The command ignores SIGTERM. The subshell avoids vfork(2), during which a stopped dash does not show as
+    // stopped.
     let script = "trap '' TERM; echo $$ > pid; while :; do (sleep 0.02); done";
     let running = machine.start_sh("--expiry 6s backup", script);
     let pid = machine.wait_for_file("pid");

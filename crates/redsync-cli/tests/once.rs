@@ -41,8 +41,8 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
         assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
     }
 
-    // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits (`calls`). A run counts from a moment
-    // within its span, so the bounds below allow for a slow machine.
+    // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits (`calls`). A
+    // run counts from a moment within its span, so the bounds below allow for a slow machine.
     let spans = |file: &str| -> Vec<Range<f64>> {
         let span = |(from, to): (&str, &str)| from.parse().unwrap()..to.parse().unwrap();
         machine.read(file).lines().map(|line| span(line.split_once(' ').unwrap())).collect()
@@ -51,7 +51,8 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
     assert!(runs.len() >= 2, "{runs:?}");
     for pair in runs.windows(2) {
         let (last, next) = (&pair[0], &pair[1]);
-        // After a stall of the machine, the job counts as rarely called, and is due after two thirds of a period.
+        // After a stall of the machine, the job counts as rarely called, and is due after two thirds of a
+        // period.
         let is_called =
             calls.iter().any(|call| call.start > next.end - period * 2.0 / 7.0 && call.end < next.start);
         let least = if is_called { period * 0.98 } else { period * 2.0 / 3.0 };

@@ -87,8 +87,9 @@ fn the_watchdog_kills_stubborn_processes_before_another_client_holds() {
     let (grandchild, pid) = (machine.wait_for_file("grandchild"), machine.wait_for_file("pid"));
     kill_outright(running);
     assert!(is_alive(&grandchild), "the grandchild gets time to end by itself");
-    // Ignores zombies, which may wait for their parent, and stopped processes, which get SIGKILL next. On a busy machine, a process
-    // may wait for a processor while SIGSTOP (bit 18) or SIGKILL (bit 8) is pending. It executes nothing more.
+    // Ignores zombies, which may wait for their parent, and stopped processes, which get SIGKILL next. On a
+    // busy machine, a process may wait for a processor while SIGSTOP (bit 18) or SIGKILL (bit 8) is pending.
+    // It executes nothing more.
     let runs = if cfg!(target_os = "linux") {
         "status=$(cat /proc/$pid/status) && ! echo \"$status\" | grep -qE '^State:.[TZX]|Pnd:.*([4-7c-f]..|[13579bdf])..$'"
     } else {
@@ -143,7 +144,8 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     std::thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || check(case))));
 }
 
-/// strace makes the search of all processes outlast the lock. Only the watchdog searches so, after redsync's death.
+/// strace makes the search of all processes outlast the lock. Only the watchdog searches so, after redsync's
+/// death.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: strace")]
 fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {

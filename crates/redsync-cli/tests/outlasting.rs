@@ -36,8 +36,8 @@ const SHAPES: [(&str, &str); 8] = [
     ("lead --once", "setsid sh slow; :"),
 ];
 
-/// The subshell makes dash call fork(2). With vfork(2), Ctrl-Z may stop the child before it executes `sleep`. dash then waits for
-/// that child and never stops, with or without redsync.
+/// The subshell makes dash call fork(2). With vfork(2), Ctrl-Z may stop the child before it executes `sleep`.
+/// dash then waits for that child and never stops, with or without redsync.
 const WORK: &str = "echo $$ > worker; for step in $(seq 400); do echo first >> steps; (sleep 0.15); done";
 
 /// Works for a further second after a signal.
@@ -150,7 +150,8 @@ fn send(pid: &str, signal: Signal) {
     kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
 }
 
-/// A worker in another session that ends when the file `done` exists. It starts no children, so a stop shows at once.
+/// A worker in another session that ends when the file `done` exists. It starts no children, so a stop shows
+/// at once.
 const UNTIL_DONE: &str = "setsid sh -c 'echo $$ > worker; read line < done'";
 
 #[test]
@@ -276,7 +277,8 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
 /// Starts a command with a child, and a clean-up that begins with `start` and records whether it finished.
 /// Returns the child's pid, too.
 fn start_with_clean_up(machine: &Machine, start: &str) -> (Running, String) {
-    // The handler disarms itself. Linux may send the parent-death signal twice, and a second clean-up would hide the end of the first.
+    // The handler disarms itself. Linux may send the parent-death signal twice, and a second clean-up would
+    // hide the end of the first.
     let script = format!(
         "trap 'trap : TERM; {start} sh -c \"sleep 0.3 && echo done > result\"; echo > ended; exit' TERM; \
          sleep 60 & sleep 0.3; echo $! > up; wait"
@@ -318,7 +320,8 @@ fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
         is_done
     };
     for start in ["", "setsid -w"] {
-        // A round proves nothing if the watchdog is late, or scans before the clean-up has started. So all of several must pass.
+        // A round proves nothing if the watchdog is late, or scans before the clean-up has started. So all of
+        // several must pass.
         let spared = [start; 4].map(is_spared);
         assert!(spared.contains(&true), "{start}: the watchdog was late in each round");
     }

@@ -127,7 +127,8 @@ fn runs_a_job_once(machine: &Machine) {
 
 /// Starts a client that writes its fence to the file `who`, and holds the lock until [`release`].
 ///
-/// As a waiter, it renews its place only after the test's deadline. So only a notice or polling gets it the lock in time.
+/// As a waiter, it renews its place only after the test's deadline. So only a notice or polling gets it the
+/// lock in time.
 fn start(machine: &Machine, who: &str, options: &str) -> Running {
     machine.fifo(&format!("{who}.end"));
     machine.start_sh(

@@ -96,7 +96,8 @@ fn the_command_inherits_the_same_signal_actions_as_without_redsync() {
     }
 }
 
-/// The masks without signals 32 and 33. The C library keeps these for itself, and its posix_spawn(3) ignores them.
+/// The masks without signals 32 and 33. The C library keeps these for itself, and its posix_spawn(3) ignores
+/// them.
 fn signal_masks(status: &str) -> Vec<u64> {
     let masks = status.lines().map(|line| line.split_whitespace().last().unwrap());
     masks.map(|mask| u64::from_str_radix(mask, 16).unwrap() & !(0b11 << 31)).collect()

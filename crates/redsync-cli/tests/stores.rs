@@ -55,7 +55,8 @@ fn an_answer_names_the_nodes_if_nothing_is_there() {
     }
 }
 
-/// Runs a script that ends with a command of redsync, and returns the names of the locks that `ls` prints there.
+/// Runs a script that ends with a command of redsync, and returns the names of the locks that `ls` prints
+/// there.
 fn names(script: &str, machine: &Machine, urls: [&str; 2]) -> Vec<String> {
     let outcome = finish(machine.shell(script).env("here", urls[0]).env("there", urls[1]));
     assert_eq!(outcome.code, Some(0), "{script}: {outcome}");

@@ -797,8 +797,8 @@ fn broken_by(report: &Report) -> impl Iterator<Item = &'static str> {
     report.failures().iter().map(|failure| failure.clause)
 }
 
-/// The clauses that each defect breaks: of those that must notice it, or under `scripts/soak` of all. Checks several defects at a time,
-/// because a clause mostly waits.
+/// The clauses that each defect breaks: of those that must notice it, or under `scripts/soak` of all. Checks
+/// several defects at a time, because a clause mostly waits.
 static BROKEN: LazyLock<HashMap<Defect, Vec<&str>>> = LazyLock::new(|| {
     let broken = DEFECTS.iter().map(|&(defect, expected)| async move {
         let (node, all) = (Arc::new(WrongNode::new(defect)), clauses());

@@ -1,10 +1,12 @@
-//! One process that uses the library, for tests that run it on another system: `redsync-guest URL EXPIRY_IN_MILLISECONDS`.
+//! One process that uses the library, for tests that run it on another system:
+//! `redsync-guest URL EXPIRY_IN_MILLISECONDS`.
 //!
-//! It connects and prints `ready`. Then it answers each line of its input with one line. All requests concern one lock, named
-//! `lock`. At the end of its input, it exits without a release.
+//! It connects and prints `ready`. Then it answers each line of its input with one line. All requests concern
+//! one lock, named `lock`. At the end of its input, it exits without a release.
 //!
-//! The request `return` makes `main` return instead, while a task holds the lock and its thread works until the next line.
-//! With `return fork`, two children exit after that thread, and the program goes on until one more line.
+//! The request `return` makes `main` return instead, while a task holds the lock and its thread works until
+//! the next line. With `return fork`, two children exit after that thread, and the program goes on until one
+//! more line.
 
 use std::error::Error;
 use std::future::pending;
@@ -35,7 +37,8 @@ fn runtime() -> io::Result<Runtime> {
 /// Answers requests until `return`. Returns whether the program is to fork.
 async fn serve(url: &str, expiry: &str) -> Result<bool, Box<dyn Error>> {
     let redsync = Redsync::connect([url]).await?;
-    // An emulator translates code when it first runs, so the first request needs more than the default time-out.
+    // An emulator translates code when it first runs, so the first request needs more than the default
+    // time-out.
     let mutex = redsync.mutex("lock").expiry(Duration::from_millis(expiry.parse()?)).timeout_factor(0.3);
     let mut guest = Guest { redsync, mutex, guard: None };
     println!("ready");

@@ -1,4 +1,5 @@
-//! The library on another system. The tests run on this system, start the servers, and drive processes of `redsync-guest`.
+//! The library on another system. The tests run on this system, start the servers, and drive processes of
+//! `redsync-guest`.
 //!
 //! Without these variables, the guest is built for this system too. `scripts/platforms run` sets them.
 //!

@@ -93,7 +93,8 @@ impl Drop for Process {
 
 /// An expiry that a test can outlast.
 pub(crate) const SHORT: Duration = Duration::from_secs(3);
-/// A waiter asks again every expiry/3. With this expiry, only a push reaches it before the deadline of an answer.
+/// A waiter asks again every expiry/3. With this expiry, only a push reaches it before the deadline of an
+/// answer.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 const DEADLINE: Duration = Duration::from_secs(30);
 const HOST_PROGRAM: &str = env!("CARGO_BIN_EXE_redsync-guest");

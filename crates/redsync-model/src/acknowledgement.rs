@@ -1,11 +1,11 @@
 //! Grants that count once the replicas have them.
 //!
-//! A client can let `WAIT` tell it how many replicas have a write. `WAIT` looks at the last write of its own connection. A release
-//! may grant the lease to a waiter, which has written nothing since. Its `WAIT` would be answered for an older write. So the waiter
-//! writes something first.
+//! A client can let `WAIT` tell it how many replicas have a write. `WAIT` looks at the last write of its own
+//! connection. A release may grant the lease to a waiter, which has written nothing since. Its `WAIT` would
+//! be answered for an older write. So the waiter writes something first.
 //!
-//! There is one primary with two replicas, two clients, and one failover. There is no time: the lease of a client that does not hold
-//! the lock may expire at any moment.
+//! There is one primary with two replicas, two clients, and one failover. There is no time: the lease of a
+//! client that does not hold the lock may expire at any moment.
 
 use stateright::{Model, Path, Property};
 

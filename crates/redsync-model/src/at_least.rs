@@ -1,8 +1,8 @@
 //! A lock that stays closed after an early release: `hold_at_least`.
 //!
-//! Three callers start the same short job. The first one releases the lock early.
-//! Until its shortest hold is over, no other caller gets the lock, even if the node restarts without its data.
-//! The lock is on one node, with a queue: the other models check majorities.
+//! Three callers start the same short job. The first one releases the lock early. Until its shortest hold is
+//! over, no other caller gets the lock, even if the node restarts without its data. The lock is on one node,
+//! with a queue: the other models check majorities.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A client's state: its attempts, and how far each has come. The leases of an attempt are the library's own [`Leases`].
+//! A client's state: its attempts, and how far each has come. The leases of an attempt are the library's own
+//! [`Leases`].
 
 use std::sync::Arc;
 

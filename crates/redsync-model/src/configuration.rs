@@ -53,8 +53,8 @@ pub(crate) struct Role {
 /// How often something may go wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Faults {
-    /// How many requests, answers and pushes may be slow: out of order, or on their way for longer than a tick. Also how often a
-    /// client may be too slow to renew its places.
+    /// How many requests, answers and pushes may be slow: out of order, or on their way for longer than a
+    /// tick. Also how often a client may be too slow to renew its places.
     pub(crate) delays: u8,
     pub(crate) breaks: u8,
     pub(crate) crashes: u8,

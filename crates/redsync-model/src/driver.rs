@@ -1,5 +1,5 @@
-//! What a client does. It drives the library's own [`Leases`]: it registers requests and sends them, passes in answers and pushes,
-//! and does what follows. A mutant passes in something wrong, or skips a call.
+//! What a client does. It drives the library's own [`Leases`]: it registers requests and sends them, passes
+//! in answers and pushes, and does what follows. A mutant passes in something wrong, or skips a call.
 
 use std::time::Duration;
 
@@ -349,7 +349,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// The number of a request that the client registers only now, for mutants that count from the wrong moment.
+    /// The number of a request that the client registers only now, for mutants that count from the wrong
+    /// moment.
     fn number(&mut self, node: usize) -> RequestNumber {
         let (term, now) = (self.world.term, self.now());
         self.leases().enter(&[node], term, now)

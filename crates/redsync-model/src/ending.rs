@@ -1,7 +1,9 @@
-//! Liveness: once nothing more goes wrong, every waiter gets the lock, and in the end no node has any lease or place.
+//! Liveness: once nothing more goes wrong, every waiter gets the lock, and in the end no node has any lease
+//! or place.
 //!
-//! This is checked where a world's time ends. From there on all messages arrive, clients renew their places when due, and holders
-//! release at once. Strays are lost. The pushes that are on their way all arrive in one run, and are all lost in another.
+//! This is checked where a world's time ends. From there on all messages arrive, clients renew their places
+//! when due, and holders release at once. Strays are lost. The pushes that are on their way all arrive in one
+//! run, and are all lost in another.
 
 use std::sync::Arc;
 
@@ -30,7 +32,8 @@ fn ends_well(world: &World, mut state: State) -> bool {
     let mut waiting: Vec<u8> = state.clients().filter(is_waiting).collect();
     let expiries = EXPIRIES * world.configuration.clients.len() as u8;
     for _ in 0..expiries * world.configuration.expiry {
-        // Claim windows double, so that a client yields only a few times in an expiry what it is granted again at once.
+        // Claim windows double, so that a client yields only a few times in an expiry what it is granted
+        // again at once.
         state.clients.iter_mut().for_each(|client| Arc::make_mut(client).yields = 1);
         let mut steps = 0;
         while let Some(action) = next(&state) {

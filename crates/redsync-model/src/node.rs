@@ -1,5 +1,5 @@
-//! A node, for one name. It runs the rules of [`redsync_proto::node`], as the library's nodes do. A mutant breaks a rule from outside:
-//! it changes what the step sees or leaves behind.
+//! A node, for one name. It runs the rules of [`redsync_proto::node`], as the library's nodes do. A mutant
+//! breaks a rule from outside: it changes what the step sees or leaves behind.
 //!
 //! Times are microseconds by the node's own clock. Tokens are numbers.
 

@@ -1,17 +1,19 @@
 //! A job that runs once in each period: marks beside the lock.
 //!
-//! The job runs under the exclusive lock. A *mark* on a majority of nodes says when the last run began. The rules:
+//! The job runs under the exclusive lock. A *mark* on a majority of nodes says when the last run began. The
+//! rules:
 //!
 //! - (a) One mark is enough to skip the job. To run it takes a majority of nodes on which it is due.
-//! - (b) A node that lost its data says only what it can remember. If the job must not run twice, an older mark proves nothing.
-//!   Otherwise the job may be due on such a node, but only after all nodes have answered.
+//! - (b) A node that lost its data says only what it can remember. If the job must not run twice, an older
+//!   mark proves nothing. Otherwise the job may be due on such a node, but only after all nodes have
+//!   answered.
 //! - (c) A mark counts from when the caller of its run came, and the job must have been due then.
 //! - (d) A client starts the job only while it holds the lock.
-//! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run twice, before it starts. It leaves the mark of
-//!   a later run.
+//! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run twice, before
+//!   it starts. It leaves the mark of a later run.
 //!
-//! A period has three ticks. A lock may be lost at any moment, and its client does not notice at once. Nobody calls the job all the time, so
-//! it is due after two ticks.
+//! A period has three ticks. A lock may be lost at any moment, and its client does not notice at once. Nobody
+//! calls the job all the time, so it is due after two ticks.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What must hold always, and what must happen sometimes. Without the second, a model in which nothing happens would pass.
+//! What must hold always, and what must happen sometimes. Without the second, a model in which nothing
+//! happens would pass.
 
 use stateright::Property;
 
@@ -77,7 +78,8 @@ pub(crate) fn is_broken(world: &World, state: &State) -> bool {
     ALWAYS[..ALWAYS.len() - 1].iter().any(|(_, condition)| !condition(world, state))
 }
 
-/// SAFETY: mutual exclusion. At most one caller has a guard that it believes in, or all who have one are readers.
+/// SAFETY: mutual exclusion. At most one caller has a guard that it believes in, or all who have one are
+/// readers.
 fn one_client_holds(world: &World, state: &State) -> bool {
     holders(world, state).count() <= 1 || holders(world, state).all(|attempt| attempt.token.is_shared())
 }
@@ -88,8 +90,8 @@ fn holders<'a>(world: &'a World, state: &'a State) -> impl Iterator<Item = &'a A
     attempts.filter(move |attempt| attempt.course.phase() == Phase::Held && world.is_held(attempt, now))
 }
 
-/// SAFETY: a lease that a client trusts is valid on its node for at least as long. Nodes that lost their data are exempt, and so
-/// are tokens that the client has released or replaces.
+/// SAFETY: a lease that a client trusts is valid on its node for at least as long. Nodes that lost their data
+/// are exempt, and so are tokens that the client has released or replaces.
 fn no_lease_is_trusted_beyond_its_end(_: &World, state: &State) -> bool {
     let now = state.instant();
     let nodes = || state.nodes().filter(|node| state.wiped & (1 << node) == 0).map(usize::from);
@@ -113,8 +115,8 @@ fn loss_is_final(world: &World, state: &State) -> bool {
     })
 }
 
-/// SAFETY: fences grow from holder to holder, and each is larger than all fences from before its holder's call. Only readers may have
-/// the same fence as other readers, or a smaller one.
+/// SAFETY: fences grow from holder to holder, and each is larger than all fences from before its holder's
+/// call. Only readers may have the same fence as other readers, or a smaller one.
 fn fences_grow(_: &World, state: &State) -> bool {
     state.agreed.iter().enumerate().all(|(index, later)| {
         let mut before = state.agreed[..index].iter().filter(|earlier| !(earlier.shares && later.shares));
@@ -122,8 +124,8 @@ fn fences_grow(_: &World, state: &State) -> bool {
     })
 }
 
-/// No node has a lease or a place for a token that has ended, once no message of it is on its way. A request that came after the
-/// client had stopped releasing the token is exempt: what it leaves behind expires.
+/// No node has a lease or a place for a token that has ended, once no message of it is on its way. A request
+/// that came after the client had stopped releasing the token is exempt: what it leaves behind expires.
 fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
     let (now, micros) = (state.instant(), state.micros());
     state.attempts().all(|(client, number, attempt)| {
@@ -147,7 +149,8 @@ fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     })
 }
 
-/// Until a lease expires or something fails, a free lock has waiters only while a request is on its way that hands it over.
+/// Until a lease expires or something fails, a free lock has waiters only while a request is on its way that
+/// hands it over.
 fn releases_serve_waiters(world: &World, state: &State) -> bool {
     let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
     !world.configuration.deletes

@@ -1,8 +1,8 @@
 //! A single server that restarts while callers wait, without the restart guard.
 //!
-//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its data or with
-//! none. The callers judge its grants by the library's [`Witness`] and `Quarantine`. Requests take no time: the
-//! main model checks their delays.
+//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its data or
+//! with none. The callers judge its grants by the library's [`Witness`] and `Quarantine`. Requests take no
+//! time: the main model checks their delays.
 
 use std::time::Duration;
 
@@ -110,8 +110,8 @@ impl State {
         (0..NAMES.len()).filter(|number| self.works(*number)).count()
     }
 
-    /// True if a caller that never saw a holder before the restart has got the lock since. Only the restart guard
-    /// would have stopped it.
+    /// True if a caller that never saw a holder before the restart has got the lock since. Only the restart
+    /// guard would have stopped it.
     fn has_newcomer(&self) -> bool {
         self.restart.is_some()
             && self.callers[1..].iter().any(|it| it.saw.is_none() && it.trusts_until.is_some())

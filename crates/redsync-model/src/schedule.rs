@@ -1,9 +1,9 @@
 //! A job that runs once at each time of a schedule.
 //!
-//! Callers come for any time at any moment, so their clocks are as wrong as can be. They decide by the library's
-//! [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may arrive after its caller has
-//! gone on. A node may restart, or be replaced in a failover: it then has none of its records, or lacks its
-//! last one.
+//! Callers come for any time at any moment, so their clocks are as wrong as can be. They decide by the
+//! library's [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may arrive after
+//! its caller has gone on. A node may restart, or be replaced in a failover: it then has none of its records,
+//! or lacks its last one.
 
 use std::time::Duration;
 
@@ -136,7 +136,8 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Request {
     Idle,
-    /// A query reads the two records, and then the uptime. These are the number of steps done, and the results.
+    /// A query reads the two records, and then the uptime. These are the number of steps done, and the
+    /// results.
     Query(u8, Node),
     Voted(Option<JobVote>),
     /// A write looks at the records, releases the one at its place if there is one, and acquires that name.

@@ -1,10 +1,11 @@
 //! A semaphore: two slots on three nodes, and callers that want one or both.
 //!
-//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door* and for as many slots as it needs, all at once. If it
-//! gets the door and not all of the slots, it waits behind the door for any slot on each node. Without the door, it gives everything back
-//! and waits for the door.
+//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door* and for as many slots
+//! as it needs, all at once. If it gets the door and not all of the slots, it waits behind the door for any
+//! slot on each node. Without the door, it gives everything back and waits for the door.
 //!
-//! The door is a lock with a queue by tickets: the other models check that. A client may lose it while it waits for slots.
+//! The door is a lock with a queue by tickets: the other models check that. A client may lose it while it
+//! waits for slots.
 
 use std::array::from_fn;
 
@@ -83,8 +84,8 @@ struct Caller {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
-    /// It asks for the door and for its first slots. The nodes with this mark have answered, and so has the door's queue if the last
-    /// mark is there.
+    /// It asks for the door and for its first slots. The nodes with this mark have answered, and so has the
+    /// door's queue if the last mark is there.
     Asks([bool; NODES + 1]),
     /// It waits for the door.
     Waits,

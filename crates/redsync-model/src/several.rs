@@ -1,11 +1,12 @@
 //! Several names at once.
 //!
-//! A caller first asks for all its names at once. If some are taken, it keeps the names before the first of them, in their order, and
-//! gives the others back. It then waits in the queue for each missing name in turn. So it only waits for a name that comes after all
-//! that it keeps, and no circle of waiting callers can arise.
+//! A caller first asks for all its names at once. If some are taken, it keeps the names before the first of
+//! them, in their order, and gives the others back. It then waits in the queue for each missing name in turn.
+//! So it only waits for a name that comes after all that it keeps, and no circle of waiting callers can
+//! arise.
 //!
-//! Three callers want two of three names each. Each name is a lock on one node, with a queue by tickets: the other models check that.
-//! A client may lose one name while it waits for another.
+//! Three callers want two of three names each. Each name is a lock on one node, with a queue by tickets: the
+//! other models check that. A client may lose one name while it waits for another.
 
 use std::array::from_fn;
 

@@ -1,7 +1,8 @@
 //! Callers that try a free lock at the same moment.
 //!
-//! Three callers ask three nodes, of which one may be down. A caller without a majority releases what it got. The library's [`Race`]
-//! then decides if it asks again. The winner keeps the lock. Pauses are left out, so a caller may ask again any number of times.
+//! Three callers ask three nodes, of which one may be down. A caller without a majority releases what it got.
+//! The library's [`Race`] then decides if it asks again. The winner keeps the lock. Pauses are left out, so a
+//! caller may ask again any number of times.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -54,8 +55,8 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Step(usize);
 
-/// The first token of each caller, then the one of its latest repeat, then one for each node in place of those between. A token's
-/// number is its time.
+/// The first token of each caller, then the one of its latest repeat, then one for each node in place of
+/// those between. A token's number is its time.
 static TOKENS: LazyLock<Vec<Token>> = LazyLock::new(|| {
     let owner = OwnerLabel::of_process("model", 1);
     (0..((2 + NODES) * CALLERS) as u64)
@@ -90,7 +91,8 @@ impl State {
         number + if self.callers[number].has_repeated { CALLERS } else { 0 }
     }
 
-    /// Renames `token` in all answers, so that its number can stand for a new token. That keeps the world finite.
+    /// Renames `token` in all answers, so that its number can stand for a new token. That keeps the world
+    /// finite.
     fn retire(&mut self, token: usize) {
         for (node, refusal) in
             self.callers.iter_mut().flat_map(|caller| caller.refusals.iter_mut().enumerate())

@@ -1,7 +1,9 @@
-//! The same requests, at random and in driven time, to the model checker's node, in memory, in a file and on a Redis server:
-//! what they answer, whom they tell of what, and what can be seen of them then must be the same at every step.
+//! The same requests, at random and in driven time, to the model checker's node, in memory, in a file and on
+//! a Redis server: what they answer, whom they tell of what, and what can be seen of them then must be the
+//! same at every step.
 //!
-//! `REDSYNC_DIFFERENTIAL_OPERATIONS` is how many requests each kind gets, `REDSYNC_SEED` has the same ones made again.
+//! `REDSYNC_DIFFERENTIAL_OPERATIONS` is how many requests each kind gets, `REDSYNC_SEED` has the same ones
+//! made again.
 
 #[path = "differential/hunt.rs"]
 mod hunt;

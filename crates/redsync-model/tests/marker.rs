@@ -1,4 +1,5 @@
-//! The Lua scripts for failovers, on a real server, decide as the protocol's rules do. The model runs those rules.
+//! The Lua scripts for failovers, on a real server, decide as the protocol's rules do. The model runs those
+//! rules.
 
 use std::time::Duration;
 

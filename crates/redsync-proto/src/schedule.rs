@@ -47,8 +47,8 @@ impl ScheduledTime {
 
     /// How long before this time a node accepts a run of it.
     ///
-    /// After its start, a node is in doubt about the times within a lead. A job that runs `at_most_once` loses
-    /// those, so it has a shorter lead if its times are close together.
+    /// After its start, a node is in doubt about the times within a lead. A job that runs `at_most_once`
+    /// loses those, so it has a shorter lead if its times are close together.
     pub fn lead(self, at_most_once: bool) -> Duration {
         if at_most_once { self.gap().clamp(Self::LEAST_LEAD, Self::TOLERANCE) } else { Self::TOLERANCE }
     }
@@ -97,7 +97,8 @@ impl ScheduledTime {
         runs.max_by_key(|(_, run)| run.time)
     }
 
-    /// The index of the name that a record of this time gets. `None` if the node has this time, or a later one.
+    /// The index of the name that a record of this time gets. `None` if the node has this time, or a later
+    /// one.
     ///
     /// SAFETY RULE (protocol §12): never the name of the latest record, because the writer may crash between
     /// its release and its write.

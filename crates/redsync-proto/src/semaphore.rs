@@ -1,11 +1,12 @@
 //! A semaphore's slots: how many there are, and the names of their locks. The library's
 //! `primitives/semaphore/acquire.rs` chooses among them.
 //!
-//! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*, records k on a majority of nodes.
-//! Its token is made from k alone, so all callers with the same k share it, and the nodes refuse a caller with another k.
+//! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*, records k on a
+//! majority of nodes. Its token is made from k alone, so all callers with the same k share it, and the nodes
+//! refuse a caller with another k.
 //!
-//! SAFETY RULE (protocol §15): a permit is an exclusive lock. Counters on each node would not keep the limit: of three nodes that
-//! admit two callers each, three callers get a majority.
+//! SAFETY RULE (protocol §15): a permit is an exclusive lock. Counters on each node would not keep the limit:
+//! of three nodes that admit two callers each, three callers get a majority.
 
 use alloc::format;
 
@@ -43,8 +44,8 @@ impl Slots {
         self.0
     }
 
-    /// The token of the capacity lease, which records the number of slots on the nodes. It contains no random bytes, because all
-    /// callers with the same number share it.
+    /// The token of the capacity lease, which records the number of slots on the nodes. It contains no random
+    /// bytes, because all callers with the same number share it.
     ///
     /// # Errors
     ///

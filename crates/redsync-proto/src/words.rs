@@ -1,14 +1,16 @@
-//! Formatting for messages: durations, and untrusted text such as a server's replies and other programs' tokens.
+//! Formatting for messages: durations, and untrusted text such as a server's replies and other programs'
+//! tokens.
 //!
-//! Only this module escapes and shortens such text. The library's `NodeFault` passes every message through [`clean`], and so does
-//! all other code that shows text from a server.
+//! Only this module escapes and shortens such text. The library's `NodeFault` passes every message through
+//! [`clean`], and so does all other code that shows text from a server.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it is neither.
+/// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it is
+/// neither.
 pub fn decoded(bytes: &[u8]) -> Option<String> {
     match utf_16(bytes) {
         Some(units) => String::from_utf16(&units).ok(),
@@ -16,7 +18,8 @@ pub fn decoded(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero byte in its first character.
+/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero byte in its
+/// first character.
 pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
@@ -29,8 +32,8 @@ pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
 
 /// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a message.
 ///
-/// Control characters, and those that change how a terminal shows a line, are escaped as in Rust (`\u{1b}`, `\n`).
-/// Quotes and backslashes stay, so that cleaning twice changes nothing.
+/// Control characters, and those that change how a terminal shows a line, are escaped as in Rust (`\u{1b}`,
+/// `\n`). Quotes and backslashes stay, so that cleaning twice changes nothing.
 pub fn clean(text: &str, most: usize) -> String {
     let mut cleaned = String::with_capacity(text.len().min(most));
     let mut left = most;

@@ -63,7 +63,8 @@ impl Client {
     }
 }
 
-/// Ignores that macOS refuses options for a connection that has ended. The next read or write reports the end.
+/// Ignores that macOS refuses options for a connection that has ended. The next read or write reports the
+/// end.
 fn unless_ended(option: io::Result<()>) -> io::Result<()> {
     match option {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(()),

@@ -36,8 +36,8 @@ fn file(directory: &ServerDirectory) -> PathBuf {
     directory.path().join("clock")
 }
 
-/// Returns the path of libfaketime, which gives a program another clock: preload it, and set `FAKETIME` to `+5s`. Searches the
-/// directories where distributions install it.
+/// Returns the path of libfaketime, which gives a program another clock: preload it, and set `FAKETIME` to
+/// `+5s`. Searches the directories where distributions install it.
 ///
 /// # Panics
 ///

@@ -11,8 +11,9 @@ use crate::{RedisServer, Reply, wait_until};
 ///
 /// The cluster calls a server down after a second of silence. A failover takes two to three seconds.
 ///
-/// The servers have numbers: 0 to 2 start as primaries, and 3 to 5 as their replicas, in the same order. They keep their data,
-/// ports and numbers when they restart. Dropping the cluster ends all processes, also paused ones.
+/// The servers have numbers: 0 to 2 start as primaries, and 3 to 5 as their replicas, in the same order. They
+/// keep their data, ports and numbers when they restart. Dropping the cluster ends all processes, also paused
+/// ones.
 ///
 /// ```no_run
 /// use redsync_testkit::Cluster;
@@ -81,8 +82,8 @@ impl Cluster {
         })
     }
 
-    /// Moves a slot and its keys to another primary: at once if the servers can (Valkey 9), and else key by key. Returns when all
-    /// servers know it.
+    /// Moves a slot and its keys to another primary: at once if the servers can (Valkey 9), and else key by
+    /// key. Returns when all servers know it.
     #[track_caller]
     pub fn move_slot(&self, slot: u16, to: usize) {
         let (source, number, target) = (self.server(self.owner(slot)), slot.to_string(), id(self.server(to)));
@@ -115,8 +116,8 @@ impl Cluster {
         server.kill();
     }
 
-    /// Waits until the replica of the primary `old` owns its slots, and the cluster serves all slots. Returns the number of
-    /// the new primary.
+    /// Waits until the replica of the primary `old` owns its slots, and the cluster serves all slots. Returns
+    /// the number of the new primary.
     ///
     /// # Panics
     ///
@@ -137,7 +138,8 @@ impl Cluster {
     /// Makes each server known to all others.
     fn introduce(&self) {
         for (number, server) in self.servers.iter().enumerate() {
-            // The server with the higher epoch wins a dispute about a slot. Allowed only before it knows another one.
+            // The server with the higher epoch wins a dispute about a slot. Allowed only before it knows
+            // another one.
             succeed(server, &["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
             for other in &self.servers[..number] {
                 succeed(server, &["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
@@ -198,8 +200,9 @@ impl Cluster {
 
 /// A slot that is moving from one primary to another.
 ///
-/// Until [`finish`](Self::finish), the old owner answers `ASK` for keys that have moved or do not exist. For a command with keys in
-/// both places, it answers `TRYAGAIN`; before version 7, the new owner does. Dropping this value leaves the slot in that state.
+/// Until [`finish`](Self::finish), the old owner answers `ASK` for keys that have moved or do not exist. For
+/// a command with keys in both places, it answers `TRYAGAIN`; before version 7, the new owner does. Dropping
+/// this value leaves the slot in that state.
 #[derive(Debug)]
 #[must_use = "the slot moves when this is finished"]
 pub struct SlotMove<'cluster> {

@@ -34,8 +34,8 @@ pub(crate) fn configuration(
     file.add("loglevel", "warning");
     file.add("daemonize", "no");
     file.add("save", r#""""#);
-    // Otherwise, a new replica gets its first change up to a second late. The primary counts it as in sync nevertheless, and would
-    // lose acknowledged writes in a failover.
+    // Otherwise, a new replica gets its first change up to a second late. The primary counts it as in sync
+    // nevertheless, and would lose acknowledged writes in a failover.
     file.add("repl-diskless-sync", "no");
 
     if builder.persistent {

@@ -1,7 +1,7 @@
 //! A proxy that reads RESP, and makes real servers behave like something else.
 //!
-//! Each client gets a thread and a connection to each server. The thread handles one command at a time. Scripts run on the real
-//! server, after a few lines of Lua that imitate the quirks.
+//! Each client gets a thread and a connection to each server. The thread handles one command at a time.
+//! Scripts run on the real server, after a few lines of Lua that imitate the quirks.
 
 mod lua;
 mod quirk;
@@ -45,8 +45,9 @@ impl Front {
 
     /// Starts a front that spreads keys over `shards` by their hash tags, as Predixy and Envoy do.
     ///
-    /// A script goes to the shard of its fourth word, which is its first key if it has one. Another command goes to the shard of its
-    /// second word. `HELLO`, `AUTH`, `SELECT` and `SCRIPT` go to all shards, and `SCAN` walks through them.
+    /// A script goes to the shard of its fourth word, which is its first key if it has one. Another command
+    /// goes to the shard of its second word. `HELLO`, `AUTH`, `SELECT` and `SCRIPT` go to all shards, and
+    /// `SCAN` walks through them.
     pub fn before_shards(shards: &[RedisServer], quirks: &[Quirk]) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let bound = listener.and_then(|listener| Ok((listener.local_addr()?, listener)));
@@ -75,7 +76,8 @@ impl Front {
         self.address.port()
     }
 
-    /// Returns how often clients have sent a command, such as `HELLO`. Includes refused ones, but no calls inside scripts.
+    /// Returns how often clients have sent a command, such as `HELLO`. Includes refused ones, but no calls
+    /// inside scripts.
     pub fn command_count(&self, name: &str) -> u64 {
         self.shared.count(name)
     }

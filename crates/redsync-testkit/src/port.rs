@@ -12,8 +12,8 @@ use socket2::{Domain, Socket, Type};
 /// down, the kernel refuses clients. Without the reservation, another test's server could get the port and
 /// answer.
 ///
-/// On macOS, a socket that is only bound keeps the server from binding, and clients get no answer instead of a
-/// refusal. A connected socket does neither, so there the socket gets a peer.
+/// On macOS, a socket that is only bound keeps the server from binding, and clients get no answer instead of
+/// a refusal. A connected socket does neither, so there the socket gets a peer.
 #[derive(Debug)]
 pub(crate) struct ReservedPort {
     number: u16,

@@ -44,7 +44,8 @@ impl Kvrocks {
     }
 }
 
-/// A twemproxy before two Redis servers, over which it spreads keys by their hash tags. Dropping it ends all three.
+/// A twemproxy before two Redis servers, over which it spreads keys by their hash tags. Dropping it ends all
+/// three.
 #[derive(Debug)]
 pub struct Twemproxy {
     program: Program,

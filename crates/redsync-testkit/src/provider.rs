@@ -1,4 +1,5 @@
-//! Imitations of providers, proxies and compatible servers, after their documentation and their users' reports.
+//! Imitations of providers, proxies and compatible servers, after their documentation and their users'
+//! reports.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,13 +21,16 @@ pub enum Provider {
     ElastiCache,
     /// ElastiCache in cluster mode, MemoryDB, Memorystore Cluster: two primaries without CONFIG.
     ElastiCacheCluster,
-    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME, INFO or PUBLISH.
+    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME, INFO or
+    /// PUBLISH.
     ElastiCacheServerless,
     /// Azure Cache, for a user without the dangerous commands, of which INFO is one.
     AzureCache,
-    /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their certificate has only a name.
+    /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their certificate has
+    /// only a name.
     AzureCluster,
-    /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an absurd uptime.
+    /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an absurd
+    /// uptime.
     RedisEnterprise,
     /// The same as a cluster of two primaries, without `CLUSTER MYID`.
     RedisEnterpriseCluster,
@@ -44,7 +48,8 @@ pub enum Provider {
     EnvoyWithPassword,
     /// Two shards behind a proxy that closes the connection at each command that it lacks.
     Twemproxy,
-    /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores as numbers.
+    /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores as
+    /// numbers.
     Dragonfly,
     /// miniredis 2.30: a wrong `SET NX GET`, no INFO, and no commands after SUBSCRIBE.
     Miniredis,
@@ -254,8 +259,8 @@ impl Imitation {
         Self { url: format!("redis://{USER}:{PASSWORD}@{}", self.fronts[0].address()), ..self }
     }
 
-    /// The URL to lock with, including the credentials. A cluster's has `?failover=off`, because a new cluster would
-    /// otherwise pause before its first lock.
+    /// The URL to lock with, including the credentials. A cluster's has `?failover=off`, because a new
+    /// cluster would otherwise pause before its first lock.
     pub fn url(&self) -> String {
         self.url.clone()
     }

@@ -40,12 +40,13 @@ use relay::{NewConnections, Relay};
 /// | [`lead_to`](Self::lead_to) | unchanged | forwarded to another server |
 /// | [`hide_commands`](Self::hide_commands) | unchanged | without some commands |
 ///
-/// A change is complete when its method returns. The old behaviour applies to all data and connections that reached the
-/// proxy before the call. The new behaviour applies to held data: the proxy delivers, keeps or drops them. Dropped data are
-/// lost, so a connection that lost some is seldom usable afterwards.
+/// A change is complete when its method returns. The old behaviour applies to all data and connections that
+/// reached the proxy before the call. The new behaviour applies to held data: the proxy delivers, keeps or
+/// drops them. Dropped data are lost, so a connection that lost some is seldom usable afterwards.
 ///
-/// The proxy forwards the end or the reset of a connection after all earlier data. If it holds or drops these data, it also
-/// holds the end until the behaviour changes. If it cannot connect to the server, it resets the client.
+/// The proxy forwards the end or the reset of a connection after all earlier data. If it holds or drops these
+/// data, it also holds the end until the behaviour changes. If it cannot connect to the server, it resets the
+/// client.
 ///
 /// The amount of held data is unlimited. The proxy cannot delay the connect itself.
 ///
@@ -199,11 +200,12 @@ impl Proxy {
         self.change(|relay| relay.set_upstream(upstream));
     }
 
-    /// Answers these commands with `ERR unknown command` on new connections, also before a login. Does not change the behaviour
-    /// otherwise. An empty list hides nothing.
+    /// Answers these commands with `ERR unknown command` on new connections, also before a login. Does not
+    /// change the behaviour otherwise. An empty list hides nothing.
     ///
-    /// Without `HELLO`, the proxy speaks only RESP2, like an old proxy. Without `EVAL`, `EVALSHA` and `SCRIPT`, it is a server
-    /// without Lua. Such a connection forwards only commands that are arrays, as all client libraries send them.
+    /// Without `HELLO`, the proxy speaks only RESP2, like an old proxy. Without `EVAL`, `EVALSHA` and
+    /// `SCRIPT`, it is a server without Lua. Such a connection forwards only commands that are arrays, as all
+    /// client libraries send them.
     pub fn hide_commands(&self, names: &[&str]) {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         self.change(|relay| relay.set_hidden(names));

@@ -4,8 +4,8 @@ use crate::RedisServer;
 use crate::certificates::Certificates;
 
 impl RedisServer {
-    /// Replaces the authority and all certificates in [`dir`](Self::dir) by new ones. The server's certificate names only `hosts`.
-    /// Open connections stay.
+    /// Replaces the authority and all certificates in [`dir`](Self::dir) by new ones. The server's
+    /// certificate names only `hosts`. Open connections stay.
     #[track_caller]
     pub fn renew_certificates(&self, hosts: &[&str]) {
         let files = Certificates::for_hosts(self.dir(), hosts);

@@ -19,7 +19,8 @@ impl Address {
     }
 }
 
-/// Returns each form with each secret, as it stands and damaged. All hosts are 127.0.0.1, and no server listens at port 1.
+/// Returns each form with each secret, as it stands and damaged. All hosts are 127.0.0.1, and no server
+/// listens at port 1.
 ///
 /// Some of the addresses are valid. None is left out in which a secret stands where a host belongs.
 pub fn addresses_with_secrets() -> Vec<Address> {

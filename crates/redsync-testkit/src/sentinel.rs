@@ -8,10 +8,11 @@ use crate::{RedisServer, Reply, wait_until};
 
 /// A primary, its replicas, and three sentinels that promote a replica when the primary fails.
 ///
-/// The sentinels call a primary down when it is silent for half a second. A failover takes one to two seconds.
+/// The sentinels call a primary down when it is silent for half a second. A failover takes one to two
+/// seconds.
 ///
-/// The servers have numbers from 0, and server 0 is the first primary. They keep their data, ports and numbers when they
-/// restart. Dropping this value ends all processes, also stopped ones.
+/// The servers have numbers from 0, and server 0 is the first primary. They keep their data, ports and
+/// numbers when they restart. Dropping this value ends all processes, also stopped ones.
 ///
 /// ```no_run
 /// use redsync_testkit::Sentinels;
@@ -40,20 +41,21 @@ impl Sentinels {
 
     /// Returns a builder for other numbers of replicas, and for a primary that refuses writes without them.
     pub fn builder() -> SentinelsBuilder {
-        // Without `fsync`, a killed server loses nothing, because the kernel has its data. An `fsync` can take so long that
-        // the sentinels call the server down.
+        // Without `fsync`, a killed server loses nothing, because the kernel has its data. An `fsync` can
+        // take so long that the sentinels call the server down.
         let server = RedisServer::builder().persistent().config("appendfsync", "no");
         SentinelsBuilder { replicas: 2, server }
     }
 
-    /// `redis+sentinel://127.0.0.1:PORT,127.0.0.1:PORT,127.0.0.1:PORT/NAME`, with the ports of the sentinels. They
-    /// watch only `mymaster`, and know no primary of another name.
+    /// `redis+sentinel://127.0.0.1:PORT,127.0.0.1:PORT,127.0.0.1:PORT/NAME`, with the ports of the sentinels.
+    /// They watch only `mymaster`, and know no primary of another name.
     pub fn url(&self, name: &str) -> String {
         let addresses: Vec<String> = self.sentinels.iter().map(RedisServer::address).collect();
         format!("redis+sentinel://{}/{name}", addresses.join(","))
     }
 
-    /// The number of the server that the sentinels call the primary, even if it is down. Waits until they agree.
+    /// The number of the server that the sentinels call the primary, even if it is down. Waits until they
+    /// agree.
     #[track_caller]
     pub fn primary(&self) -> usize {
         wait_for_agreement("the sentinels name the same primary", DEADLINE, || self.named_primaries())
@@ -85,8 +87,8 @@ impl Sentinels {
         primary
     }
 
-    /// Continues a stopped server (SIGCONT). A former primary still takes writes, until the sentinels make it a replica
-    /// after about two seconds.
+    /// Continues a stopped server (SIGCONT). A former primary still takes writes, until the sentinels make it
+    /// a replica after about two seconds.
     #[track_caller]
     pub fn resume(&self, number: usize) {
         self.servers[number].resume();
@@ -98,8 +100,8 @@ impl Sentinels {
         self.servers[number].restart();
     }
 
-    /// Makes the sentinels replace a healthy primary (`SENTINEL FAILOVER`). Returns the number of the old one when a replica is
-    /// promoted. The old one still takes writes, for about two seconds.
+    /// Makes the sentinels replace a healthy primary (`SENTINEL FAILOVER`). Returns the number of the old one
+    /// when a replica is promoted. The old one still takes writes, for about two seconds.
     #[track_caller]
     pub fn failover(&self) -> usize {
         let old = self.primary();
@@ -107,8 +109,8 @@ impl Sentinels {
             let sentinel = self.awake_sentinels().next().unwrap_or_else(|| panic!("all sentinels are down"));
             let is_pending = self.named_by(sentinel) == Some(old);
             if is_pending {
-                // Repeats this, because a sentinel gives up if its last news of the replicas is too old. It refuses while a
-                // failover is going on.
+                // Repeats this, because a sentinel gives up if its last news of the replicas is too old. It
+                // refuses while a failover is going on.
                 sentinel.command(&["SENTINEL", "FAILOVER", NAME]);
             }
             !is_pending
@@ -127,8 +129,8 @@ impl Sentinels {
         self.primary()
     }
 
-    /// Waits until all other servers are replicas in sync with the primary, and all sentinels know it. The next failover
-    /// then starts without a delay.
+    /// Waits until all other servers are replicas in sync with the primary, and all sentinels know it. The
+    /// next failover then starts without a delay.
     ///
     /// # Panics
     ///
@@ -210,8 +212,8 @@ impl SentinelsBuilder {
             .mode(Mode::Sentinel)
             .config("sentinel", format!("monitor {NAME} 127.0.0.1 {} 2", servers[0].port()))
             .config("sentinel", format!("down-after-milliseconds {NAME} 2000"))
-            // A sentinel waits twice this long after a lost election. It must exceed the second between two `INFO`,
-            // from which a sentinel learns that a replica is promoted.
+            // A sentinel waits twice this long after a lost election. It must exceed the second between two
+            // `INFO`, from which a sentinel learns that a replica is promoted.
             .config("sentinel", format!("failover-timeout {NAME} 2000"));
         servers.extend(self.server.clone().replica_of(&servers[0]).start_many(self.replicas));
 
@@ -223,15 +225,17 @@ impl SentinelsBuilder {
     }
 }
 
-/// Makes a sentinel call a server down after half a second. Sentinels before version 7 cannot hurry, and need two seconds.
+/// Makes a sentinel call a server down after half a second. Sentinels before version 7 cannot hurry, and need
+/// two seconds.
 fn hurry(sentinel: &RedisServer) {
     let periods = [
         ("info-period", "300"),
-        // A sentinel connects to a server at most once in this time. It must be well below the half second, because a
-        // sentinel would otherwise call each new primary down. Five times this must exceed the second between two `INFO`
-        // during a failover, because only a replica with recent news is promoted.
+        // A sentinel connects to a server at most once in this time. It must be well below the half second,
+        // because a sentinel would otherwise call each new primary down. Five times this must exceed the
+        // second between two `INFO` during a failover, because only a replica with recent news is promoted.
         ("ping-period", "200"),
-        // Four times this must exceed that second too, because the other sentinels would otherwise undo the promotion.
+        // Four times this must exceed that second too, because the other sentinels would otherwise undo the
+        // promotion.
         ("publish-period", "400"),
         ("ask-period", "100"),
         // After a pause of the whole machine, a sentinel does nothing for this time.

@@ -150,8 +150,8 @@ impl RedisServer {
         self.until("answers", || self.answers());
     }
 
-    /// Sets the server's clock to `micros`, in microseconds since 1970. The clock then stands still until the next call.
-    /// `TIME` returns this time, and keys expire by it.
+    /// Sets the server's clock to `micros`, in microseconds since 1970. The clock then stands still until the
+    /// next call. `TIME` returns this time, and keys expire by it.
     ///
     /// Redis compares whole milliseconds: a key still exists during the millisecond in which its time ends.
     ///
@@ -287,7 +287,8 @@ impl RedisServer {
 }
 
 impl ServerBuilder {
-    /// Makes the server a read-only replica of `primary`. [`start`](Self::start) waits until the replica is in sync.
+    /// Makes the server a read-only replica of `primary`. [`start`](Self::start) waits until the replica is
+    /// in sync.
     ///
     /// # Panics
     ///

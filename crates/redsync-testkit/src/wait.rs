@@ -9,8 +9,8 @@ use crate::stopwatch::Stopwatch;
 ///
 /// # Panics
 ///
-/// If the condition is still false at the `deadline`, not counting stalls. The message contains `what`, so phrase it as the event:
-/// `wait_until("the lease expires", …)`.
+/// If the condition is still false at the `deadline`, not counting stalls. The message contains `what`, so
+/// phrase it as the event: `wait_until("the lease expires", …)`.
 #[track_caller]
 pub fn wait_until(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
     let began = Stopwatch::start();

@@ -1,5 +1,5 @@
-//! The library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for each node that did not
-//! agree. [`Lost`] says why a guard is no longer exclusive.
+//! The library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for each node that
+//! did not agree. [`Lost`] says why a guard is no longer exclusive.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -11,9 +11,9 @@ use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
-/// [`Display`](fmt::Display) is one complete line for a person. It names each node that did not agree, and says why. So there is
-/// no [`source`](StdError::source) that would repeat it. Programs decide by [`kind`](Error::kind), and find the nodes' errors in
-/// [`nodes`](Error::nodes).
+/// [`Display`](fmt::Display) is one complete line for a person. It names each node that did not agree, and
+/// says why. So there is no [`source`](StdError::source) that would repeat it. Programs decide by
+/// [`kind`](Error::kind), and find the nodes' errors in [`nodes`](Error::nodes).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -24,7 +24,8 @@ pub enum Error {
         name: LockName,
         /// What was attempted.
         operation: Operation,
-        /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any node had refused.
+        /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any node had
+        /// refused.
         nodes: Vec<NodeError>,
         /// True if the name is of a [semaphore](crate::Semaphore) with too few free slots.
         is_semaphore: bool,
@@ -65,7 +66,8 @@ pub enum Error {
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
     },
-    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the work may be done. Go's redsync: `ErrLockAlreadyExpired`.
+    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the work may
+    /// be done. Go's redsync: `ErrLockAlreadyExpired`.
     Lost(Lost),
     /// The caller cancelled the wait; see [`Mutex::lock_unless`](crate::Mutex::lock_unless).
     #[non_exhaustive]
@@ -73,8 +75,8 @@ pub enum Error {
         /// The lock.
         name: LockName,
     },
-    /// The caller would wait for itself: it has this lock by another guard. Set a limit for the [wait](crate::LockAll::wait) if another
-    /// part of the same task releases that guard.
+    /// The caller would wait for itself: it has this lock by another guard. Set a limit for the
+    /// [wait](crate::LockAll::wait) if another part of the same task releases that guard.
     #[non_exhaustive]
     WouldDeadlock {
         /// The lock.
@@ -160,8 +162,8 @@ pub enum NodeError {
         /// The node.
         node: String,
     },
-    /// The node granted the lease, but its vote does not count yet. It restarted or took over from another server, and may have
-    /// forgotten another holder.
+    /// The node granted the lease, but its vote does not count yet. It restarted or took over from another
+    /// server, and may have forgotten another holder.
     #[non_exhaustive]
     Withheld {
         /// The node.
@@ -251,8 +253,9 @@ impl Error {
         waits.min()
     }
 
-    /// What a person has to change before the lock can be acquired, for an [`Error::NoQuorum`] that waiting does not
-    /// resolve. If the nodes need different changes, it is what most of them need. `None` if a later try may succeed.
+    /// What a person has to change before the lock can be acquired, for an [`Error::NoQuorum`] that waiting
+    /// does not resolve. If the nodes need different changes, it is what most of them need. `None` if a later
+    /// try may succeed.
     pub fn remedy(&self) -> Option<Remedy> {
         let Self::NoQuorum { total, nodes, .. } = self else { return None };
         Remedy::of_too_many(nodes.iter().filter_map(NodeError::remedy), Quorum::of(*total).ok()?)
@@ -523,7 +526,8 @@ impl Lost {
     /// The error of the last renewal or extension, if it failed, also when the guard was released after that.
     /// [`Error::ShutDown`] for blocking work that a shutdown has told to stop.
     ///
-    /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process was paused.
+    /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process was
+    /// paused.
     pub fn cause(&self) -> Option<&Error> {
         self.cause.as_deref()
     }

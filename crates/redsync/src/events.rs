@@ -17,7 +17,8 @@ use crate::node::NodeFault;
 use crate::protocol::words::clean;
 use crate::protocol::{Fence, LockName};
 
-/// A lock's name in a field of an event or span. A name may come from a request, so line breaks and hidden characters are escaped.
+/// A lock's name in a field of an event or span. A name may come from a request, so line breaks and hidden
+/// characters are escaped.
 pub(crate) struct Shown<'a>(pub(crate) &'a LockName);
 
 impl fmt::Display for Shown<'_> {
@@ -64,7 +65,8 @@ pub(crate) fn waits_for_itself(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "lock is held by its own waiter");
 }
 
-/// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true if it has warned.
+/// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true if it has
+/// warned.
 ///
 /// The event leaves out the value, which is the application's data.
 pub(crate) fn waits_behind_data(lock: &LockName, refusal: &Error) -> bool {
@@ -152,12 +154,14 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
     }
 }
 
-/// The release after a caller's work failed. The caller gets the work's result, so only this event shows the error.
+/// The release after a caller's work failed. The caller gets the work's result, so only this event shows the
+/// error.
 pub(crate) fn done_unreleased(error: &Error) {
     tracing::warn!(lock = error.name().map(|name| tracing::field::display(Shown(name))), %error, "work is done, but its release failed");
 }
 
-/// The work of a job returned an error, which its caller may overlook. The error can be of any type, so the event cannot show it.
+/// The work of a job returned an error, which its caller may overlook. The error can be of any type, so the
+/// event cannot show it.
 pub(crate) fn job_failed(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "job failed");
 }
@@ -211,7 +215,8 @@ pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
     }
 }
 
-/// An open connection could not log in with the present credentials. It stays logged in with the previous ones.
+/// An open connection could not log in with the present credentials. It stays logged in with the previous
+/// ones.
 #[cfg(feature = "redis")]
 pub(crate) fn login_not_renewed(node: &str, fault: &NodeFault) {
     tracing::warn!(node, error = %fault, "new credentials do not work");
@@ -357,7 +362,8 @@ mod metric {
     use super::{ACQUISITIONS, FAILURES, RENEWALS, RequestKind};
     use crate::node::Node;
 
-    /// Makes the call with both supported versions of the `metrics` crate. A program's recorder receives only one of them.
+    /// Makes the call with both supported versions of the `metrics` crate. A program's recorder receives only
+    /// one of them.
     macro_rules! both {
         ($call:expr) => {
             $call;

@@ -1,5 +1,6 @@
-//! Read-only views of locks: what [`Redsync::inspect`](crate::Redsync::inspect), [`Redsync::list`](crate::Redsync::list) and
-//! [`Redsync::health_warnings`](crate::Redsync::health_warnings) return.
+//! Read-only views of locks: what [`Redsync::inspect`](crate::Redsync::inspect),
+//! [`Redsync::list`](crate::Redsync::list) and [`Redsync::health_warnings`](crate::Redsync::health_warnings)
+//! return.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -20,7 +21,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Each result is a snapshot: a lock may change hands a moment later. To decide whether work may be done, take the lock.
+//! Each result is a snapshot: a lock may change hands a moment later. To decide whether work may be done,
+//! take the lock.
 
 pub use crate::admin::inspect::{HealthWarning, Inspection, LockState, NodeReport};
 pub use crate::admin::list::{ListedLock, Listing};

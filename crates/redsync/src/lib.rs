@@ -1,5 +1,6 @@
-//! A distributed lock on Redis or Valkey: on one server, or on several independent servers of which a majority must agree
-//! ([Redlock]). Programs that use rslock, Go's redsync, redis-py or node-redlock can share locks with it on the same servers.
+//! A distributed lock on Redis or Valkey: on one server, or on several independent servers of which a
+//! majority must agree ([Redlock]). Programs that use rslock, Go's redsync, redis-py or node-redlock can
+//! share locks with it on the same servers.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -53,20 +54,24 @@
 //!
 //! # Guarantees
 //!
-//! * **Mutual exclusion.** At most one guard of a name is valid at a time, as long as a majority of nodes keeps its leases. Only
-//!   readers of an [`RwMutex`] hold a lock together.
-//! * **Renewal and loss.** A guard renews itself until it is dropped. If renewal fails for too long, the guard is lost on time by
-//!   the local clock, even if all servers hang.
-//! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the next one in one round trip.
-//! * **Clean-up.** A cancelled call, a failed attempt or a dropped guard releases its leases. At worst, they expire.
+//! * **Mutual exclusion.** At most one guard of a name is valid at a time, as long as a majority of nodes
+//!   keeps its leases. Only readers of an [`RwMutex`] hold a lock together.
+//! * **Renewal and loss.** A guard renews itself until it is dropped. If renewal fails for too long, the
+//!   guard is lost on time by the local clock, even if all servers hang.
+//! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the next one
+//!   in one round trip.
+//! * **Clean-up.** A cancelled call, a failed attempt or a dropped guard releases its leases. At worst, they
+//!   expire.
 //! * **Slow nodes.** A hung or dead minority delays no lock.
-//! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have forgotten have expired.
+//! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have forgotten
+//!   have expired.
 //!
 //! # Limits
 //!
 //! * A paused process can resume after its lock has expired, and still write. Only a resource that compares
 //!   [fences](Mutex::fenced) can reject the write.
-//! * A server that was flushed, or that evicts keys, votes without its leases. [`Redsync::health_warnings`] reports such servers.
+//! * A server that was flushed, or that evicts keys, votes without its leases. [`Redsync::health_warnings`]
+//!   reports such servers.
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
@@ -74,8 +79,8 @@
 //!
 //! # Modules
 //!
-//! The root has everything for taking locks. [`inspect`] has the results of queries about locks, [`node`] the contract for stores
-//! of your own, `redis` the nodes on Redis and Valkey, and [`clock`] the clocks.
+//! The root has everything for taking locks. [`inspect`] has the results of queries about locks, [`node`] the
+//! contract for stores of your own, `redis` the nodes on Redis and Valkey, and [`clock`] the clocks.
 //!
 //! # Features
 //!

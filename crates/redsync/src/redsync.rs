@@ -1,7 +1,8 @@
 //! The client and its builder.
 //!
-//! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards share. The client's other methods,
-//! such as `mutex` and `inspect`, are defined next to the types that they return. `shutdown.rs` ends a client.
+//! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards share. The
+//! client's other methods, such as `mutex` and `inspect`, are defined next to the types that they return.
+//! `shutdown.rs` ends a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,12 +28,15 @@ use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
 use crate::tokens::this_process;
 
-/// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync: `Redsync`, `New`.
+/// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync:
+/// `Redsync`, `New`.
 ///
-/// Make one for the whole process and keep it. It is cheap to clone, and all clones share connections and background work. That
-/// work runs in the callers' tokio runtimes. Each runtime that has used the client renews all its guards.
+/// Make one for the whole process and keep it. It is cheap to clone, and all clones share connections and
+/// background work. That work runs in the callers' tokio runtimes. Each runtime that has used the client
+/// renews all its guards.
 ///
-/// **Do not** list a primary and its replicas as nodes. Nodes must not share data, because their votes must be independent.
+/// **Do not** list a primary and its replicas as nodes. Nodes must not share data, because their votes must
+/// be independent.
 #[derive(Clone)]
 pub struct Redsync {
     pub(crate) engine: Arc<Engine>,
@@ -41,7 +45,8 @@ pub struct Redsync {
 
 /// # Connecting
 impl Redsync {
-    /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks that a majority answers, and that no server is listed twice.
+    /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks that a
+    /// majority answers, and that no server is listed twice.
     ///
     /// | URL | node |
     /// | --- | --- |
@@ -53,8 +58,9 @@ impl Redsync {
     /// | `memory:` | a new store in this process |
     /// | `memory:NAME` | the store of this name in this process |
     ///
-    /// `RedisNode::open` describes users, passwords and parameters of server URLs. A file's path is taken literally, without
-    /// percent-decoding; see `SqliteNode::open`. Spaces, quotes and a byte order mark around a URL are ignored.
+    /// `RedisNode::open` describes users, passwords and parameters of server URLs. A file's path is taken
+    /// literally, without percent-decoding; see `SqliteNode::open`. Spaces, quotes and a byte order mark
+    /// around a URL are ignored.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), redsync::Error> {
@@ -92,7 +98,8 @@ impl Redsync {
         }
     }
 
-    /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own type. Go's redsync: `New(pools...)`.
+    /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own type.
+    /// Go's redsync: `New(pools...)`.
     ///
     /// It connects to no node; [`check_nodes`](Redsync::check_nodes) does.
     ///
@@ -114,13 +121,15 @@ impl Redsync {
 
     /// Connects to the nodes. Checks that a majority answers, and that no server is listed twice.
     ///
-    /// A hung node delays this only a little: twice as long as the others took, between 8 and 250 ms. Such a node votes as soon
-    /// as it has identified itself, unless it turns out to be the same server as another node. In that case,
-    /// [`health_warnings`](Self::health_warnings) and the event `node is listed twice` report it.
+    /// A hung node delays this only a little: twice as long as the others took, between 8 and 250 ms. Such a
+    /// node votes as soon as it has identified itself, unless it turns out to be the same server as another
+    /// node. In that case, [`health_warnings`](Self::health_warnings) and the event `node is listed twice`
+    /// report it.
     ///
     /// # Errors
     ///
-    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] unless a majority connects and then answers within a second.
+    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] unless a majority connects and then answers within a
+    /// second.
     ///
     /// # Cancel safety
     ///
@@ -160,8 +169,8 @@ impl Redsync {
     /// The time-out of a read-only request, such as those of `inspect` and `list`.
     pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Once a majority has identified itself, the other nodes get this multiple of the time that it took, within the bounds
-    /// below. Healthy nodes usually have similar latencies.
+    /// Once a majority has identified itself, the other nodes get this multiple of the time that it took,
+    /// within the bounds below. Healthy nodes usually have similar latencies.
     const IDENTIFY_GRACE_FACTOR: u32 = 2;
     const MIN_IDENTIFY_GRACE: Duration = Duration::from_millis(8);
     const MAX_IDENTIFY_GRACE: Duration = Duration::from_millis(250);
@@ -264,7 +273,8 @@ impl Builder {
         Ok(redsync)
     }
 
-    /// Makes the system clock the default even if the caller's runtime has paused time, because another runtime does the work.
+    /// Makes the system clock the default even if the caller's runtime has paused time, because another
+    /// runtime does the work.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_another_runtime(mut self) -> Self {
         self.clock.get_or_insert_with(|| Arc::new(SystemClock));
@@ -321,7 +331,8 @@ impl Builder {
         let options = LockOptions { expiry: self.expiry.unwrap_or(self.options.expiry), ..self.options };
         let defaults = Defaults {
             options,
-            // With one independent node there is no quorum to protect, and each restart of it would delay all locks.
+            // With one independent node there is no quorum to protect, and each restart of it would delay all
+            // locks.
             restart_guard: restart_guard.or((quorum.nodes() > 1 || may_fail_over).then_some(true)),
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
@@ -361,7 +372,8 @@ impl Builder {
         self
     }
 
-    /// The label that tells people who holds a lock, for all locks; see [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
+    /// The label that tells people who holds a lock, for all locks; see
+    /// [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
     pub fn owner(mut self, label: impl Into<String>) -> Self {
         self.owner = Some(label.into());
         self
@@ -369,12 +381,13 @@ impl Builder {
 
     /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
     ///
-    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key is the prefix and then its
-    /// name, with nothing between them. So another library, or a client without a prefix, shares the lock under that whole name.
+    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key
+    /// is the prefix and then its name, with nothing between them. So another library, or a client without a
+    /// prefix, shares the lock under that whole name.
     ///
-    /// Names in this API never include the prefix: not those that you pass, nor those in guards, [leases](crate::Lease),
-    /// listings, errors and events. So a client needs the same prefix to adopt a lease. [`Redsync::list`] shows only the locks
-    /// with the prefix.
+    /// Names in this API never include the prefix: not those that you pass, nor those in guards,
+    /// [leases](crate::Lease), listings, errors and events. So a client needs the same prefix to adopt a
+    /// lease. [`Redsync::list`] shows only the locks with the prefix.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -414,13 +427,14 @@ impl Builder {
         self
     }
 
-    /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls), overriding those in the URLs.
-    /// Use it for passwords that rotate, and for access tokens of a cloud's identity service. Sentinels keep the login of the
-    /// URL.
+    /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls),
+    /// overriding those in the URLs. Use it for passwords that rotate, and for access tokens of a cloud's
+    /// identity service. Sentinels keep the login of the URL.
     ///
-    /// `credentials` receives the node's name, as messages show it. The client calls it for each new connection, and once a second for each
-    /// open one, which logs in again when the result changes. So return a cached token until it is about to expire. If the function fails,
-    /// or the server refuses its result, the client goes on with the credentials that worked last.
+    /// `credentials` receives the node's name, as messages show it. The client calls it for each new
+    /// connection, and once a second for each open one, which logs in again when the result changes. So
+    /// return a cached token until it is about to expire. If the function fails, or the server refuses its
+    /// result, the client goes on with the credentials that worked last.
     ///
     /// ```no_run
     /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
@@ -447,12 +461,12 @@ impl Builder {
 
 /// # Rare options
 impl Builder {
-    /// The longest expiry that any client of these locks uses. Set it to the same value in all clients. Default: 10 s if a node
-    /// can fail over, as with Sentinel, and otherwise the expiry of each lock.
+    /// The longest expiry that any client of these locks uses. Set it to the same value in all clients.
+    /// Default: 10 s if a node can fail over, as with Sentinel, and otherwise the expiry of each lock.
     ///
-    /// After a failover or a restart, a server may have forgotten another holder. So its votes do not count for `max_expiry`,
-    /// plus the time for which a former primary may still grant locks. While the restart guard is on, a longer expiry is an
-    /// error.
+    /// After a failover or a restart, a server may have forgotten another holder. So its votes do not count
+    /// for `max_expiry`, plus the time for which a former primary may still grant locks. While the restart
+    /// guard is on, a longer expiry is an error.
     pub fn max_expiry(mut self, expiry: Duration) -> Self {
         self.max_expiry = Some(expiry);
         self
@@ -461,34 +475,37 @@ impl Builder {
     /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
     pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
 
-    /// Whether restarted nodes must wait before they vote, for locks that do not set this option themselves; see
-    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and if a node can fail over.
+    /// Whether restarted nodes must wait before they vote, for locks that do not set this option themselves;
+    /// see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and if a
+    /// node can fail over.
     pub fn restart_guard(mut self, guard: bool) -> Self {
         self.restart_guard = Some(guard);
         self
     }
 
-    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option themselves; see
-    /// [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
+    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option themselves;
+    /// see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
     pub fn confirm_grants(mut self, confirm: bool) -> Self {
         self.confirm_grants = confirm;
         self
     }
 
-    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for tests.
+    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for
+    /// tests.
     ///
-    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the details.
+    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the
+    /// details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
     }
 }
 
-/// Returns tokio's clock if the client must follow paused time. That needs private in-memory nodes: a server, or a named store
-/// that other tests may share, would disagree with the client about the time.
+/// Returns tokio's clock if the client must follow paused time. That needs private in-memory nodes: a server,
+/// or a named store that other tests may share, would disagree with the client about the time.
 ///
-/// The first client of a node decides for all later ones, because clients on different clocks could both hold a lock. It
-/// chooses paused time if it `may_pause` and the time of the caller's runtime is paused.
+/// The first client of a node decides for all later ones, because clients on different clocks could both hold
+/// a lock. It chooses paused time if it `may_pause` and the time of the caller's runtime is paused.
 fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
     let (mut choices, mut are_private) = (Vec::new(), true);
     for source in nodes {

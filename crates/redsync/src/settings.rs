@@ -1,7 +1,7 @@
 //! A lock's validated options.
 //!
-//! `Settings` combines a lock's options with the client's `Defaults`, once for each call. `AttemptConfig` adds the token and the
-//! proposed fence of one attempt.
+//! `Settings` combines a lock's options with the client's `Defaults`, once for each call. `AttemptConfig`
+//! adds the token and the proposed fence of one attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub(crate) struct Settings {
     pub(crate) options: LockOptions,
     pub(crate) is_fenced: bool,
     pub(crate) is_shared: bool,
-    /// A second lease that is extended together with the lock: a semaphore's capacity lease. Replies for it are ignored.
+    /// A second lease that is extended together with the lock: a semaphore's capacity lease. Replies for it
+    /// are ignored.
     pub(crate) companion: Option<Claim>,
     /// How long a waiter without a deadline keeps trying while no quorum is reachable.
     pub(crate) outage: Duration,
@@ -84,7 +85,8 @@ impl Settings {
         Arc::new(Self { name, ..self.clone() })
     }
 
-    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. `wall_micros` becomes the token's timestamp.
+    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. `wall_micros` becomes
+    /// the token's timestamp.
     ///
     /// SAFETY RULE (protocol §3): a token belongs to one attempt; each call draws a new one.
     pub(crate) fn config(
@@ -100,7 +102,8 @@ impl Settings {
             }
             Some(TokenFn(function)) => Token::from_text(function())?,
         };
-        // SAFETY RULE (protocol §14): nodes recognise a reader by its token alone, so the token must match the kind of lock.
+        // SAFETY RULE (protocol §14): nodes recognise a reader by its token alone, so the token must match
+        // the kind of lock.
         if token.is_shared() != self.is_shared {
             let reason = match self.is_shared {
                 true => "a reader's must be made by `node::drawn_reader_token`",
@@ -196,15 +199,16 @@ impl Timing {
 }
 
 impl LockOptions {
-    /// An expired fence counter restarts at the current time. Clocks may differ by a second, so this leaves a margin.
+    /// An expired fence counter restarts at the current time. Clocks may differ by a second, so this leaves a
+    /// margin.
     const MIN_RETENTION: Duration = Duration::from_secs(10);
 
     fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
         Drift::of(expiry, self.drift_factor.map_or(Ok(DriftFactor::default()), DriftFactor::new)?)
     }
 
-    /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have forgotten has expired. This
-    /// assumes that the other clients use the same options.
+    /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have forgotten
+    /// has expired. This assumes that the other clients use the same options.
     fn quarantine(&self, timing: Timing, max_expiry: Option<Expiry>) -> Quarantine {
         let lease = max_expiry.unwrap_or(timing.lease);
         let hold = self.hold_at_least.and_then(|hold| Expiry::new(hold).ok());
@@ -259,7 +263,8 @@ impl Defaults {
         self.options.check_times(timing.expiry)
     }
 
-    /// Fails if prefix and name together are not a valid key. Callers check this before they send any request.
+    /// Fails if prefix and name together are not a valid key. Callers check this before they send any
+    /// request.
     #[inline]
     pub(crate) fn check_name(&self, name: &LockName) -> Result<(), InvalidOption> {
         self.prefix.as_ref().map_or(Ok(()), |prefix| prefix.key_of(name).map(drop))

@@ -10,20 +10,24 @@ impl Redsync {
     /// How long a shutdown may take.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// How long a shutdown waits for guards to be dropped. An aborted task drops its guards shortly after `abort` returns.
+    /// How long a shutdown waits for guards to be dropped. An aborted task drops its guards shortly after
+    /// `abort` returns.
     const ABORT_GRACE: Duration = Duration::from_millis(250);
 
-    /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes when all dropped guards
-    /// and cancelled attempts are released, or after 5 s. Returns true if all is done, and no guard is alive.
+    /// Ends the background work. From here on, no lock can be acquired and no guard is renewed. Completes
+    /// when all dropped guards and cancelled attempts are released, or after 5 s. Returns true if all is
+    /// done, and no guard is alive.
     ///
-    /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for their guards.
+    /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for
+    /// their guards.
     ///
-    /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking), is renewed until that
-    /// thread returns. Its [`LostSignal`](crate::LostSignal) ends within one expiry, so that the thread stops.
+    /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking), is renewed
+    /// until that thread returns. Its [`LostSignal`](crate::LostSignal) ends within one expiry, so that the
+    /// thread stops.
     ///
-    /// Other guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until). They can be extended and
-    /// unlocked. A program need not call this: the background ends by itself after the last `Redsync`, `Mutex` and `Guard` are
-    /// dropped.
+    /// Other guards that still exist stay exclusive until their [`valid_until`](crate::Guard::valid_until).
+    /// They can be extended and unlocked. A program need not call this: the background ends by itself after
+    /// the last `Redsync`, `Mutex` and `Guard` are dropped.
     ///
     /// # Cancel safety
     ///
@@ -51,11 +55,12 @@ impl Redsync {
         until(&*self.engine.clock, Some(end), done).await.is_some() && guards == 0
     }
 
-    /// Waits until background tasks have released the leases of all dropped guards and cancelled attempts, for `within` at most.
-    /// Returns true if they have finished.
+    /// Waits until background tasks have released the leases of all dropped guards and cancelled attempts,
+    /// for `within` at most. Returns true if they have finished.
     ///
-    /// Call it before [`std::process::exit`], or to choose how long the program waits for these releases at its end. The end of
-    /// `main` also waits for them, unless this call has timed out: up to 400 ms after the last reply, and 3 s in all.
+    /// Call it before [`std::process::exit`], or to choose how long the program waits for these releases at
+    /// its end. The end of `main` also waits for them, unless this call has timed out: up to 400 ms after the
+    /// last reply, and 3 s in all.
     ///
     /// # Cancel safety
     ///

@@ -30,7 +30,8 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Runs all futures concurrently. It polls them in the given order, so their first requests are sent in that order.
+/// Runs all futures concurrently. It polls them in the given order, so their first requests are sent in that
+/// order.
 pub(crate) async fn join_all<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut running: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
     poll_fn(|context| {

@@ -1,5 +1,5 @@
-//! Creates tokens and the default owner label. The protocol crate defines their format; this file supplies the random
-//! bytes, the host name and the process id.
+//! Creates tokens and the default owner label. The protocol crate defines their format; this file supplies
+//! the random bytes, the host name and the process id.
 
 use rand::Rng;
 
@@ -18,7 +18,8 @@ pub fn drawn_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token 
     Token::drawn(random_bytes(), owner, unix_millis, renews)
 }
 
-/// Like [`drawn_token`], for a reader, which shares the lock with other readers. See [`Token::drawn_to_share`].
+/// Like [`drawn_token`], for a reader, which shares the lock with other readers. See
+/// [`Token::drawn_to_share`].
 pub fn drawn_reader_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token {
     Token::drawn_to_share(random_bytes(), owner, unix_millis, renews)
 }

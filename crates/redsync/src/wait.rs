@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 
-/// How long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and in which way. Default: [`Wait::forever`].
+/// How long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and in which way. Default:
+/// [`Wait::forever`].
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -22,12 +23,13 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers in the order of arrival,
-/// and a release hands the lock to the next one in one round trip.
+/// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers in the
+/// order of arrival, and a release hands the lock to the next one in one round trip.
 ///
-/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller try again and again instead, as Go's
-/// redsync and most other libraries do. A polling caller does not enter the queue. On a busy lock it may never succeed, because a
-/// release hands the lock to the next caller in the queue; see [`barging`](crate::Mutex::barging).
+/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller try again and again
+/// instead, as Go's redsync and most other libraries do. A polling caller does not enter the queue. On a busy
+/// lock it may never succeed, because a release hands the lock to the next caller in the queue; see
+/// [`barging`](crate::Mutex::barging).
 ///
 /// **While nodes are down.** A wait with a limit goes on until that limit. A wait without one gives up with
 /// [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for longer than the expiry.
@@ -94,7 +96,8 @@ impl Wait {
         Self { limit: WaitLimit::Unbounded, delay: None, has_whole_first_try: false }
     }
 
-    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync: a context with a deadline.
+    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync:
+    /// a context with a deadline.
     ///
     /// The limit is a deadline, also while servers are silent. There are two exceptions, so that a short wait
     /// still gets a free lock:
@@ -109,7 +112,8 @@ impl Wait {
         Self { limit: WaitLimit::UpTo(duration), delay: None, has_whole_first_try: false }
     }
 
-    /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between them. Go's redsync makes 32.
+    /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between them. Go's
+    /// redsync makes 32.
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
@@ -124,8 +128,8 @@ impl Wait {
         Self { delay: Some(Delay::Fixed(delay)), ..self }
     }
 
-    /// Polls with a pause that `function` chooses. It receives the number of tries made so far, from 1 on. Pauses are clamped
-    /// to 1 ms to 1 hour.
+    /// Polls with a pause that `function` chooses. It receives the number of tries made so far, from 1 on.
+    /// Pauses are clamped to 1 ms to 1 hour.
     ///
     /// Go's redsync: `WithRetryDelayFunc`, `SetRetryDelayFunc`, `DelayFunc`.
     #[must_use]
@@ -134,8 +138,8 @@ impl Wait {
     }
 
     /// Does not let the limit interrupt the first try. The wait then gets every lock that
-    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's address. If the
-    /// servers are silent, it may end a few seconds late.
+    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's address. If
+    /// the servers are silent, it may end a few seconds late.
     #[must_use]
     pub fn with_whole_first_try(self) -> Self {
         Self { has_whole_first_try: true, ..self }

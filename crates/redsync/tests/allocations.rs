@@ -1,7 +1,8 @@
 //! A lock must not become more expensive unnoticed. The number of allocations shows it.
 //!
-//! That number depends on the order in which replies come: a slow moment costs further requests, and a lucky one saves some. So
-//! `allocations.txt` has the median of many runs, and the test fails only if even the cheapest run costs more.
+//! That number depends on the order in which replies come: a slow moment costs further requests, and a lucky
+//! one saves some. So `allocations.txt` has the median of many runs, and the test fails only if even the
+//! cheapest run costs more.
 //!
 //! `REDSYNC_RENEW=1 scripts/test --test allocations`, on an idle machine, writes the present medians.
 

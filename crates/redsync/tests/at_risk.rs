@@ -48,7 +48,8 @@ async fn a_guard_that_is_renewed_is_not_at_risk() {
     let node = MemoryNode::with_clock(clock.clone());
     let client = || Redsync::builder().clock(clock.clone()).nodes(node.clone()).build().unwrap();
     let (first, second) = (client(), client());
-    // A waiter's lease counts from its last request. So less than half of the expiry is left when the guard is first renewed.
+    // A waiter's lease counts from its last request. So less than half of the expiry is left when the guard
+    // is first renewed.
     let held = first.mutex("report").lock().await.unwrap();
     let waiting = tokio::spawn(async move { second.mutex("report").lock().await });
     settle().await;

@@ -185,7 +185,8 @@ async fn releases_that_travel_together_hand_their_locks_over() {
     }
 }
 
-/// Another server may take this one's place, so each grant counts only with the marker that the server shows after it.
+/// Another server may take this one's place, so each grant counts only with the marker that the server shows
+/// after it.
 #[tokio::test]
 async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data() {
     const MARKER: &str = "{}:redsync:marker";

@@ -56,7 +56,8 @@ struct Method {
     is_async: bool,
 }
 
-/// Returns the public methods in formatted `code`. All options of a type count as one method, because one macro defines them.
+/// Returns the public methods in formatted `code`. All options of a type count as one method, because one
+/// macro defines them.
 fn methods(code: &str) -> Vec<Method> {
     let (mut found, mut of) = (Vec::new(), String::new());
     let type_in = |word: &str| word.trim_end_matches(',').replace("<F>", "");

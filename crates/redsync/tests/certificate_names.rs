@@ -12,7 +12,8 @@ fn with_tls() -> ServerBuilder {
     RedisServer::builder().tls().config("bind", format!("127.0.0.1 {ANNOUNCED}"))
 }
 
-/// Starts a cluster of one server, which says that all slots are at `port` of [`ANNOUNCED`]. `None` is its own port.
+/// Starts a cluster of one server, which says that all slots are at `port` of [`ANNOUNCED`]. `None` is its
+/// own port.
 fn member(port: Option<u16>) -> RedisServer {
     let server = with_tls().config("cluster-enabled", "yes").config("cluster-announce-ip", ANNOUNCED).start();
     let port = port.unwrap_or(server.tls_port());
@@ -25,7 +26,8 @@ fn member(port: Option<u16>) -> RedisServer {
     server
 }
 
-/// Gives `server` one certificate after the other, and locks through `announcer`, whose URL begins with `start`.
+/// Gives `server` one certificate after the other, and locks through `announcer`, whose URL begins with
+/// `start`.
 async fn assert_names_are_checked(server: &RedisServer, announcer: &RedisServer, start: &str) {
     let authorities = announcer.dir().join("both.pem");
     let url = format!("{start}?failover=off&ca={}", authorities.display());

@@ -52,7 +52,8 @@ enum Stage {
 
 /// From which stage on the lock is free, for the kinds `Async`, `SpawnBlocking` and `RunBlocking`.
 ///
-/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names these rows.
+/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names these
+/// rows.
 const TABLE: [(Way, [Stage; 3]); 8] = {
     use Stage::{Cut, Done, Exit};
     [

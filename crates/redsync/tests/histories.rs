@@ -1,9 +1,11 @@
-//! 32 processes use each kind of lock, while a node crashes and restarts each second. Each process notes when it held which lock, by
-//! the clock that all processes share. The test then checks the whole history.
+//! 32 processes use each kind of lock, while a node crashes and restarts each second. Each process notes when
+//! it held which lock, by the clock that all processes share. The test then checks the whole history.
 //!
-//! A use counts only if the lock was still valid after the work. So a process that stalls beyond its expiry fails no test.
+//! A use counts only if the lock was still valid after the work. So a process that stalls beyond its expiry
+//! fails no test.
 //!
-//! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes. Default: 1 s on three nodes.
+//! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes. Default:
+//! 1 s on three nodes.
 
 use std::collections::HashMap;
 use std::env;
@@ -76,7 +78,8 @@ fn check(mut uses: Vec<Use>) {
         if let Some(writer) = last_writers.get(&*this.name) {
             assert!(writer.held.end <= this.held.start, "two holders: {writer:?} and {this:?}");
             assert!(this.fence.is_none() || writer.fence < this.fence, "{this:?} follows {writer:?}");
-            // A job is due after two thirds of a period at the earliest. `Turn::scheduled` proves nothing: two runs may share it.
+            // A job is due after two thirds of a period at the earliest. `Turn::scheduled` proves nothing:
+            // two runs may share it.
             let gap = writer.arrived.map(|arrived| Duration::from_nanos(this.held.start - arrived));
             assert!(gap.is_none_or(|gap| gap > PERIOD * 2 / 3), "a job ran twice: {writer:?} and {this:?}");
         }

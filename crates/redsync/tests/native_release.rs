@@ -1,4 +1,5 @@
-//! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/real-servers` and `scripts/compatibility` provide.
+//! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/real-servers` and
+//! `scripts/compatibility` provide.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use tokio::time::timeout;
 
 use crate::support::{DEADLINE, connect_to};
 
-/// A lock of a client that has found many locks free. Waiters renew their places only after the test's deadline.
+/// A lock of a client that has found many locks free. Waiters renew their places only after the test's
+/// deadline.
 async fn often_free(server: &RedisServer) -> Mutex {
     let mutex = connect_to(server).await.mutex("name").expiry(Duration::from_secs(600));
     for _ in 0..110 {

@@ -1,5 +1,5 @@
-//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs these tests on
-//! Redis 6.2.5 too.
+//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs these tests
+//! on Redis 6.2.5 too.
 
 use std::time::Duration;
 

@@ -76,7 +76,8 @@ async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
             if let Some(turn) = job.begin().await.unwrap() {
                 // The run began at some time between `asked` and `granted`.
                 let granted = began.elapsed();
-                // A job is due 1 % early, and nodes count whole milliseconds. If the machine has stalled, the job counts as rarely called.
+                // A job is due 1 % early, and nodes count whole milliseconds. If the machine has stalled, the
+                // job counts as rarely called.
                 let is_called = granted - skipped < PERIOD * 2 / 7;
                 let least = if is_called { PERIOD - Duration::from_millis(50) } else { PERIOD * 2 / 3 };
                 let is_due = runs.last().is_none_or(|last| granted - *last > least);

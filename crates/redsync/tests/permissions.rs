@@ -11,9 +11,11 @@ use crate::support::{DEADLINE, assert_contains, cluster, over};
 
 const SERVERS: &str = include_str!("../../../docs/servers.md");
 
-/// The commands that the manual of the first release allows: for all locks, and for clusters, failovers, replicas, databases and `ls`.
+/// The commands that the manual of the first release allows: for all locks, and for clusters, failovers,
+/// replicas, databases and `ls`.
 ///
-/// Never add to them, because users have exactly these rights. A new command needs a way that works without it.
+/// Never add to them, because users have exactly these rights. A new command needs a way that works without
+/// it.
 const RELEASED: &str = "hello info subscribe publish script|load eval evalsha get set del pttl pexpire time zadd zrem zrank zscore \
                         zrange zrangebyscore zcard zremrangebyrank";
 const RELEASED_FOR_SOME: &str =

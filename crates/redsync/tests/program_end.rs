@@ -1,4 +1,5 @@
-//! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a program would exit then.
+//! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a
+//! program would exit then.
 
 use std::sync::mpsc;
 use std::thread;
@@ -112,7 +113,8 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
     }
 }
 
-/// Starts work on a thread of `runtime` that outlasts its first lease. The result says whether it kept its lock.
+/// Starts work on a thread of `runtime` that outlasts its first lease. The result says whether it kept its
+/// lock.
 fn start_blocking_work(runtime: &Runtime, redsync: &Redsync) -> mpsc::Receiver<Result<(), String>> {
     let ((began, has_begun), (tell, told)) = (mpsc::channel(), mpsc::channel());
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25);

@@ -1,4 +1,5 @@
-//! Providers, proxies and compatible servers. What they lack costs a feature, but neither the lock nor its exclusion.
+//! Providers, proxies and compatible servers. What they lack costs a feature, but neither the lock nor its
+//! exclusion.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{DEADLINE, assert_contains, over, with_causes};
 
-/// A lock whose waiters renew their places only after the test's deadline, and whose requests have time on a busy machine.
+/// A lock whose waiters renew their places only after the test's deadline, and whose requests have time on a
+/// busy machine.
 fn patient(redsync: &Redsync, name: &str) -> Mutex {
     redsync.mutex(name).expiry(Duration::from_secs(600))
 }

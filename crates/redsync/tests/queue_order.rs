@@ -74,8 +74,9 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
     let mut workers = Fleet::start(8, &nodes);
     let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     let (mut holder, mut divider) = (Some(holder), None);
-    // Others may overtake a worker that stalls between its ticket and its request. So each half of the waiters
-    // is complete before its first one gets the lock, and a waiter of this process divides the halves.
+    // Others may overtake a worker that stalls between its ticket and its request. So each half of the
+    // waiters is complete before its first one gets the lock, and a waiter of this process divides the
+    // halves.
     let await_queue = |waiters: usize| {
         wait_until("the waiters are in the queue", DEADLINE, || {
             nodes.iter().filter(|node| node.waiting("name") == waiters).count() >= 2
@@ -242,7 +243,8 @@ async fn wall_clocks_an_hour_off_do_not_change_the_order() {
         let wrong_by = [0, -HOUR_MICROS, 0, HOUR_MICROS, 0, -HOUR_MICROS, HOUR_MICROS, 0];
         let mut clients = with_clocks(&servers, &wrong_by).await;
         let in_order: Vec<usize> = (0..wrong_by.len()).collect();
-        // In its first wait, a client corrects its ticket by the nodes' clocks. Later it draws corrected ones.
+        // In its first wait, a client corrects its ticket by the nodes' clocks. Later it draws corrected
+        // ones.
         for round in 0..4 {
             // A correction is as exact as a round trip is short, and a busy machine makes that long.
             let mut apart = 5 * MILLISECOND;

@@ -254,7 +254,8 @@ fn direct(server: &RedisServer) -> Arc<dyn Node> {
     Arc::new(RedisNode::open(&server.url()).unwrap())
 }
 
-/// Returns a node on which the rival asks first. It gives its first answer once the rival has been refused on its other node.
+/// Returns a node on which the rival asks first. It gives its first answer once the rival has been refused on
+/// its other node.
 fn after_the_rival(server: &RedisServer, both_are_refused: &Arc<Barrier>) -> Arc<dyn Node> {
     let node = Scripted::around(RedisNode::open(&server.url()).unwrap(), SystemClock);
     let shared = (Arc::clone(&node.direct), Arc::clone(both_are_refused));

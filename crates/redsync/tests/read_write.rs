@@ -301,7 +301,8 @@ struct Held {
     until: Instant,
 }
 
-/// Many tasks read and write for `REDSYNC_HISTORY_SECONDS`, 3 by default, while a node restarts without its data.
+/// Many tasks read and write for `REDSYNC_HISTORY_SECONDS`, 3 by default, while a node restarts without its
+/// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_writer_holds_beside_anybody() {
     // So few that some find the lock free, and some wait.

@@ -1,4 +1,5 @@
-//! Clients contend on real programs other than Redis. `scripts/real-servers` installs them and runs these tests.
+//! Clients contend on real programs other than Redis. `scripts/real-servers` installs them and runs these
+//! tests.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -33,7 +34,8 @@ async fn clients_take_turns_on_valkey() {
     contend(&server.url()).await;
 }
 
-/// Each client contends for all locks at once, so that its connection carries many requests and messages together.
+/// Each client contends for all locks at once, so that its connection carries many requests and messages
+/// together.
 async fn contend(url: &str) {
     let resources: [Arc<Resource>; LOCKS] = Default::default();
     let (began, mut contenders) = (Instant::now(), JoinSet::new());

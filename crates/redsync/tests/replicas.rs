@@ -7,8 +7,8 @@ use crate::support::DEADLINE;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, wait_until};
 
-/// A primary with a replica, and a client that wants the replica to confirm its leases. `?failover=0s` and the short `max_expiry`
-/// make the first lock wait for only a second.
+/// A primary with a replica, and a client that wants the replica to confirm its leases. `?failover=0s` and
+/// the short `max_expiry` make the first lock wait for only a second.
 struct Pair {
     primary: RedisServer,
     replica: RedisServer,

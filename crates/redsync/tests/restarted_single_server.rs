@@ -1,5 +1,5 @@
-//! A single server that restarts, without the restart guard. A caller that has seen a holder does not trust it
-//! for one expiry.
+//! A single server that restarts, without the restart guard. A caller that has seen a holder does not trust
+//! it for one expiry.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Calls that acquire, work and release. The work never runs without the lock, and the lock is free when the call returns.
+//! Calls that acquire, work and release. The work never runs without the lock, and the lock is free when the
+//! call returns.
 
 use std::sync::mpsc;
 use std::thread;

@@ -315,8 +315,8 @@ async fn a_blocking_guard_renews_itself_inside_a_task_of_a_multi_thread_runtime(
     tokio::spawn(async { assert_a_blocking_guard_is_renewed() }).await.unwrap();
 }
 
-/// Fails unless the library calls `on_lost` exactly at the end of a guard without async, while all servers hang.
-/// The clock stops there, so no later time-out can cause the call.
+/// Fails unless the library calls `on_lost` exactly at the end of a guard without async, while all servers
+/// hang. The clock stops there, so no later time-out can cause the call.
 fn assert_a_blocking_loss_is_on_time() {
     const MOMENT: Duration = Duration::from_millis(1);
     let (servers, clock) = (servers(3), DrivenClock::new());

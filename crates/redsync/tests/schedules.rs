@@ -28,7 +28,8 @@ async fn runs(job: &Once) -> Option<f64> {
     Some(time as f64 / HOUR)
 }
 
-/// Runs the loop until the hour `end`, with work that `takes` so many hours. Returns the hours that it ran for.
+/// Runs the loop until the hour `end`, with work that `takes` so many hours. Returns the hours that it ran
+/// for.
 async fn repeats(job: &Once, calendar: &Calendar, end: f64, takes: f64) -> Vec<f64> {
     let hours = RefCell::new(Vec::new());
     let work = async |time: Duration| {

@@ -1,4 +1,5 @@
-//! A semaphore: never more than its number of callers at a time, in the order of arrival, and no slot lies idle.
+//! A semaphore: never more than its number of callers at a time, in the order of arrival, and no slot lies
+//! idle.
 
 use std::collections::HashSet;
 use std::env;
@@ -159,7 +160,8 @@ async fn callers_get_permits_in_the_order_of_arrival() {
             let (name, behind) =
                 if number == 0 { ("{render}:redsync:slot:0", 1) } else { ("render", number) };
             wait_until("the caller waits", DEADLINE, || {
-                // On a busy machine, a waiter may have the lease of one node, and then it is not in the queue there.
+                // On a busy machine, a waiter may have the lease of one node, and then it is not in the queue
+                // there.
                 servers.iter().filter(|server| waits(server, name) >= behind).count() > servers.len() / 2
             });
         }

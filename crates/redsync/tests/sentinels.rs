@@ -1,4 +1,5 @@
-//! Failovers under Sentinel. A replica that takes over may lack leases, and a former primary may go on granting them.
+//! Failovers under Sentinel. A replica that takes over may lack leases, and a former primary may go on
+//! granting them.
 //!
 //! `REDSYNC_FAILOVERS=20` repeats the failovers under load that often.
 
@@ -12,13 +13,14 @@ use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{RedisServer, Reply, Sentinels, wait_until};
 use tokio::time::timeout;
 
-/// The longest expiry of all clients here. The primary refuses writes once it has been without replicas for a second.
+/// The longest expiry of all clients here. The primary refuses writes once it has been without replicas for a
+/// second.
 ///
 /// What is left of it must exceed a failover and the time for which the former primary may go on granting.
 const EXPIRY: Duration = Duration::from_secs(12);
 
-/// For how long a server that took over grants nothing: the expiry, the allowance for drift, and the time that a former primary
-/// may go on granting.
+/// For how long a server that took over grants nothing: the expiry, the allowance for drift, and the time
+/// that a former primary may go on granting.
 const PAUSE: Duration = Duration::from_millis(12_122 + 3_000);
 
 fn start() -> Sentinels {
@@ -230,7 +232,8 @@ async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_f
     assert!(withheld(&redsync).await.is_some(), "it was a replica for a moment");
 }
 
-/// Lets a replica take over while the old primary is well, and forbids the sentinels to demote it. Returns the number of the old one.
+/// Lets a replica take over while the old primary is well, and forbids the sentinels to demote it. Returns
+/// the number of the old one.
 fn replace_for_maintenance(sentinels: &Sentinels) -> usize {
     let old = sentinels.primary();
     sentinels.server(old).command(&["ACL", "SETUSER", "default", "-slaveof"]);
@@ -304,8 +307,8 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     old.pause();
     sentinels.sentinels()[0].command(&["SENTINEL", "FAILOVER", "mymaster"]);
 
-    // The request does not ask the sentinels, because the client has asked them in the last second. The reply comes when their word is
-    // more than 2 s old.
+    // The request does not ask the sentinels, because the client has asked them in the last second. The reply
+    // comes when their word is more than 2 s old.
     tokio::time::sleep_until(began + Duration::from_millis(800)).await;
     let (extended, ()) = tokio::join!(guard.extend(), async {
         tokio::time::sleep_until(began + Duration::from_millis(2_300)).await;

@@ -1,4 +1,5 @@
-//! What a service needs around its locks: a result for finished work, a clean stop, and tests that do not depend on the background.
+//! What a service needs around its locks: a result for finished work, a clean stop, and tests that do not
+//! depend on the background.
 
 use std::future::pending;
 use std::time::Duration;

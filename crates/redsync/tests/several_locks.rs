@@ -18,7 +18,8 @@ use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
 use redsync_testkit::{Client, RedisServer, servers, wait_until};
 use tokio::task::yield_now;
 
-/// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and the nodes' URLs.
+/// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and the nodes'
+/// URLs.
 const WORKER: &str = "REDSYNC_TEST_SETS_WORKER";
 const WORKERS: u64 = 16;
 

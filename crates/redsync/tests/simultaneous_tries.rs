@@ -1,4 +1,5 @@
-//! A free lock has a winner among callers that try it at the same moment, and a try at a held lock still fails at once.
+//! A free lock has a winner among callers that try it at the same moment, and a try at a held lock still
+//! fails at once.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! No lock waits for a hung, silent, slow or resetting minority of five nodes. `redsync-bench faulty` measures
-//! what one costs.
+//! No lock waits for a hung, silent, slow or resetting minority of five nodes. `redsync-bench faulty`
+//! measures what one costs.
 
 use std::time::Duration;
 

@@ -62,7 +62,8 @@ impl Machine {
         self.file().query_row(count, [], |row| row.get(0)).unwrap()
     }
 
-    /// Changes the file as if the machine had restarted after its last use: `later` is the time between the two starts.
+    /// Changes the file as if the machine had restarted after its last use: `later` is the time between the
+    /// two starts.
     fn restart(&self, later: Duration) {
         let file = self.file();
         for table in ["redsync_leases", "redsync_readers", "redsync_line"] {
@@ -99,7 +100,8 @@ fn takes(path: &Path, name: &str) -> bool {
     })
 }
 
-/// A process that takes this lock keeps the store open, and takes another one after a process outside has used the store.
+/// A process that takes this lock keeps the store open, and takes another one after a process outside has
+/// used the store.
 const STAYS: &str = "stays";
 
 #[test]

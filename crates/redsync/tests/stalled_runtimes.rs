@@ -187,7 +187,8 @@ fn run_blocking_takes_over_renewal_from_a_stalled_runtime_although_its_future_is
     };
     let mutex = redsync.mutex("name").expiry(RENEWED);
 
-    // A memory node grants the lock at the first poll, so the time-out drops the future after the work has started.
+    // A memory node grants the lock at the first poll, so the time-out drops the future after the work has
+    // started.
     healthy.block_on(async { timeout(MILLIS, mutex.run_blocking(work)).await.unwrap_err() });
 
     assert_eq!(told.recv_timeout(DEADLINE), Ok(true));

@@ -136,7 +136,8 @@ async fn hold(url: &str, name: &str) {
             while is_valid {
                 let now = SystemClock.now().as_nanos();
                 is_valid = guard.is_valid();
-                // The stop may come in between. So a valid guard gets the time before, and a lost one the time after.
+                // The stop may come in between. So a valid guard gets the time before, and a lost one the
+                // time after.
                 report("check", if is_valid { now } else { SystemClock.now().as_nanos() }, is_valid);
                 // The pause between two checks.
                 thread::sleep(Duration::from_millis(1));

@@ -28,7 +28,8 @@ async fn another_process_does_not_get_a_held_sqlite_lock() {
     let directory = tempfile::tempdir().unwrap();
     let url = SqliteNode::new(directory.path().join("locks.db")).to_string();
     let holder = client(&url);
-    // On a clock that starts at its first reading, the other process would take this lease for one from before a reboot.
+    // On a clock that starts at its first reading, the other process would take this lease for one from
+    // before a reboot.
     SystemClock.now();
     tokio::time::sleep(HEAD_START).await;
     let _guard = holder.mutex("report").expiry(60 * HEAD_START).lock().await.unwrap();

@@ -25,7 +25,8 @@ async fn connect(url: &str) -> Redsync {
     Redsync::connect([url]).await.unwrap()
 }
 
-/// Fails if a guard has less than a sixth of its expiry left within `time`, because `redsync run` ends its command then.
+/// Fails if a guard has less than a sixth of its expiry left within `time`, because `redsync run` ends its
+/// command then.
 async fn watch(guards: &[&Guard], time: Duration) {
     let began = Instant::now();
     while began.elapsed() < time {
@@ -73,7 +74,8 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
     let redsync = settled(&url, old).await;
     let plain = redsync.mutex("name").lock().await.unwrap();
-    // The client's first sight of the primary is too old by then. The failover meets each guard at another phase of its renewal.
+    // The client's first sight of the primary is too old by then. The failover meets each guard at another
+    // phase of its renewal.
     sleep(EXPIRY + EXPIRY / 9).await;
     let reader = redsync.rw_mutex("read").read().lock().await.unwrap();
     sleep(EXPIRY / 9).await;
@@ -213,7 +215,8 @@ async fn after_a_crash_the_loss_names_an_expiry_that_outlasts_the_failover() {
     assert!((24..45).contains(&seconds.split('s').next().unwrap().parse().unwrap()), "{lost}");
 }
 
-/// Returns the number of the primary with the lock `name`, and a client. Members take as long as by default to call another one dead.
+/// Returns the number of the primary with the lock `name`, and a client. Members take as long as by default
+/// to call another one dead.
 async fn on_patient(cluster: &Cluster) -> (usize, Redsync) {
     for number in 0..6 {
         cluster.server(number).command(&["CONFIG", "SET", "cluster-node-timeout", "15000"]);

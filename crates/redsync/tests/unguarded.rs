@@ -1,4 +1,5 @@
-//! Servers that lack something that the failover guard needs. The guard works without it, or the client says so at once.
+//! Servers that lack something that the failover guard needs. The guard works without it, or the client says
+//! so at once.
 
 use std::time::Duration;
 

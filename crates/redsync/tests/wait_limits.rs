@@ -1,5 +1,5 @@
-//! The limit of a wait. It is a deadline for silent nodes. It does not cost a free lock on distant ones, and its
-//! error does not blame healthy nodes that still work on a request.
+//! The limit of a wait. It is a deadline for silent nodes. It does not cost a free lock on distant ones, and
+//! its error does not blame healthy nodes that still work on a request.
 
 use std::time::Duration;
 

@@ -30,16 +30,18 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a command once at each scheduled time, over all machines
     ///
-    /// Put the same line into the crontab of all machines, and repeat its schedule in --schedule. One of them runs the command,
-    /// as `run` does, under the lock NAME. The others wait until it has ended, and then exit with 0 without running it. If it
-    /// fails or its machine crashes, the next one runs it. A command that exits with 0 counts as done, even after SIGTERM.
+    /// Put the same line into the crontab of all machines, and repeat its schedule in --schedule. One of them
+    /// runs the command, as `run` does, under the lock NAME. The others wait until it has ended, and then
+    /// exit with 0 without running it. If it fails or its machine crashes, the next one runs it. A command
+    /// that exits with 0 counts as done, even after SIGTERM.
     ///
-    /// A call belongs to the latest scheduled time, or to the next if that is at most 30s away. The command finds that time
-    /// in REDSYNC_SCHEDULED. If it has run already, redsync says who ran it; --quiet hides that. Without --wait, a caller that
-    /// still waits at the next time exits with 75, or with --every after one period.
+    /// A call belongs to the latest scheduled time, or to the next if that is at most 30s away. The command
+    /// finds that time in REDSYNC_SCHEDULED. If it has run already, redsync says who ran it; --quiet hides
+    /// that. Without --wait, a caller that still waits at the next time exits with 75, or with --every after
+    /// one period.
     ///
-    /// The nodes keep a record of the last run, and `redsync status NAME` shows it. FLUSHDB and eviction remove it without a
-    /// trace. To repeat a job by hand, use `redsync run NAME`.
+    /// The nodes keep a record of the last run, and `redsync status NAME` shows it. FLUSHDB and eviction
+    /// remove it without a trace. To repeat a job by hand, use `redsync run NAME`.
     #[command(override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
                                 redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...",
               mut_arg("wait", |wait| wait.help("Wait at most this long [default: until the next time, or one period]")),
@@ -56,10 +58,10 @@ pub(crate) enum Command {
     /// redsync renews the lock while the command runs, and releases it afterwards.
     ///
     /// If renewal fails, redsync tries to end the command and its child processes before the lock expires. It
-    /// sends SIGTERM when a sixth of the expiry is left (at most 2s), and SIGKILL when a twentieth is left (at most
-    /// 500ms). This includes processes in other sessions (su, setsid, daemons), as long as the
-    /// command itself runs. If the lock is already lost, SIGKILL follows SIGTERM at once. With --on-lost warn,
-    /// the command continues without the lock.
+    /// sends SIGTERM when a sixth of the expiry is left (at most 2s), and SIGKILL when a twentieth is left
+    /// (at most 500ms). This includes processes in other sessions (su, setsid, daemons), as long as the
+    /// command itself runs. If the lock is already lost, SIGKILL follows SIGTERM at once. With --on-lost
+    /// warn, the command continues without the lock.
     ///
     /// A hung minority of nodes delays neither the start nor the end. At the end, redsync waits for such a
     /// node for 25ms, or as long as the other nodes took to answer at the start (at most 500ms). A lease that
@@ -74,10 +76,10 @@ pub(crate) enum Command {
     /// redsync refuses this with exit code 64. With --wait, it waits and exits with 75. If the enclosing
     /// command does not wait for the process, unset REDSYNC_HELD and REDSYNC_TOKEN to allow the wait.
     ///
-    /// redsync forwards TERM, INT, HUP and QUIT to all of the command's processes, and USR1, USR2 and WINCH to its process
-    /// group. After a signal or a crash, it keeps the lock until these processes have ended, and names them. A further Ctrl-C
-    /// then sends them SIGTERM, and the next one SIGKILL. On Linux, Ctrl-C, a hang-up and a crash spare daemons: orphans that
-    /// have been in another session for a second.
+    /// redsync forwards TERM, INT, HUP and QUIT to all of the command's processes, and USR1, USR2 and WINCH
+    /// to its process group. After a signal or a crash, it keeps the lock until these processes have ended,
+    /// and names them. A further Ctrl-C then sends them SIGTERM, and the next one SIGKILL. On Linux, Ctrl-C,
+    /// a hang-up and a crash spare daemons: orphans that have been in another session for a second.
     ///
     /// If redsync stops (Ctrl-Z, SIGSTOP), nothing renews the lock, and the command is stopped before it
     /// expires. If the lock is lost when redsync continues, it ends the command at once.
@@ -94,31 +96,32 @@ pub(crate) enum Command {
     /// redsync can be the first process of a container. It reaps orphans and forwards signals, so it needs no
     /// init such as tini.
     ///
-    /// The lock does not cover processes that the command leaves in the background when it ends by itself, or that
-    /// another service starts for it (docker, at, systemd-run). On Linux without /proc, it also does not
-    /// cover other process groups (setsid, a shell with job control). On macOS, it may miss a process
-    /// that leaves the group and loses its parent soon after its start, as a daemon does. Nothing ends the command if both
-    /// processes of redsync are killed or stopped.
+    /// The lock does not cover processes that the command leaves in the background when it ends by itself, or
+    /// that another service starts for it (docker, at, systemd-run). On Linux without /proc, it also does not
+    /// cover other process groups (setsid, a shell with job control). On macOS, it may miss a process that
+    /// leaves the group and loses its parent soon after its start, as a daemon does. Nothing ends the command
+    /// if both processes of redsync are killed or stopped.
     #[command(override_usage = "redsync run [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
                                 redsync run [OPTIONS] NAME -c TEXT")]
     Run(RunArgs),
     /// Keep a command running on one machine at a time: the leader
     ///
-    /// Start it on all machines: redsync lead --owner 10.0.0.7:8080 scheduler -- ./scheduler. One candidate leads and runs
-    /// the command, as `run` does, under the lock NAME. The others wait. If the leader crashes, the next one starts its
-    /// command when the lock expires.
+    /// Start it on all machines: redsync lead --owner 10.0.0.7:8080 scheduler -- ./scheduler. One candidate
+    /// leads and runs the command, as `run` does, under the lock NAME. The others wait. If the leader
+    /// crashes, the next one starts its command when the lock expires.
     ///
-    /// If the leadership is lost, redsync ends the command in time, as `run` does, and campaigns again. It starts the
-    /// command anew when it leads again. An outage of the nodes does not end redsync. With --wait or --try, redsync exits
-    /// with 75 if another candidate still leads then.
+    /// If the leadership is lost, redsync ends the command in time, as `run` does, and campaigns again. It
+    /// starts the command anew when it leads again. An outage of the nodes does not end redsync. With --wait
+    /// or --try, redsync exits with 75 if another candidate still leads then.
     ///
-    /// If the command ends by itself, with any status, redsync ends what it has left running, and the next candidate
-    /// leads. A command that only fails on one machine thus moves to another. This candidate campaigns again after 1s.
-    /// The pause doubles, up to 1m, as long as the command runs for less than a minute each time.
+    /// If the command ends by itself, with any status, redsync ends what it has left running, and the next
+    /// candidate leads. A command that only fails on one machine thus moves to another. This candidate
+    /// campaigns again after 1s. The pause doubles, up to 1m, as long as the command runs for less than a
+    /// minute each time.
     ///
-    /// SIGINT, SIGTERM and SIGQUIT go to the command, and redsync ends with it. Other candidates find the leader with
-    /// `redsync leader NAME`: it prints the leader's --owner, such as an address. The command finds its term in
-    /// REDSYNC_FENCE. Each leader has a larger term than all earlier ones.
+    /// SIGINT, SIGTERM and SIGQUIT go to the command, and redsync ends with it. Other candidates find the
+    /// leader with `redsync leader NAME`: it prints the leader's --owner, such as an address. The command
+    /// finds its term in REDSYNC_FENCE. Each leader has a larger term than all earlier ones.
     #[command(override_usage = "redsync lead [OPTIONS] NAME [--] COMMAND [ARGS]...\n       \
                                 redsync lead [OPTIONS] NAME -c TEXT",
               mut_arg("no_fence", |no_fence| no_fence.hide(true)), mut_arg("on_lost", |on_lost| on_lost.hide(true)),
@@ -128,24 +131,26 @@ pub(crate) enum Command {
     Lead(LeadArgs),
     /// Print who leads: the label that the leader set with --owner
     ///
-    /// The exit code is 0 if a candidate leads, 1 if none does, and 69 if no majority of nodes agrees; 73, 77 and 78
-    /// mean the same as always. Without a leader, redsync prints nothing on stdout, except with --json.
+    /// The exit code is 0 if a candidate leads, 1 if none does, and 69 if no majority of nodes agrees; 73, 77
+    /// and 78 mean the same as always. Without a leader, redsync prints nothing on stdout, except with
+    /// --json.
     ///
-    /// The leader may have changed when the line arrives. Use it to find the leader, not to decide who may write.
+    /// The leader may have changed when the line arrives. Use it to find the leader, not to decide who may
+    /// write.
     ///
     /// With --json, `state` is led, vacant or unknown, and `term` grows from leader to leader.
     Leader(LeaderArgs),
     /// Hold the lock for a program in any language, until it releases
     ///
-    /// redsync renews the lock, and prints a JSON line for each `event`: held (with `fence` and `expiry_ms`), at_risk, renewed (the
-    /// risk is over), and lost. After lost, the program has `valid_for_ms` to stop, and redsync exits with 74. The end of stdout also
-    /// means that the lock is lost.
+    /// redsync renews the lock, and prints a JSON line for each `event`: held (with `fence` and `expiry_ms`),
+    /// at_risk, renewed (the risk is over), and lost. After lost, the program has `valid_for_ms` to stop, and
+    /// redsync exits with 74. The end of stdout also means that the lock is lost.
     ///
-    /// The line `release` on stdin releases the lock, and so does the end of stdin. Write the line, because a child of your program may
-    /// keep the pipe open.
+    /// The line `release` on stdin releases the lock, and so does the end of stdin. Write the line, because a
+    /// child of your program may keep the pipe open.
     ///
-    /// stdin must be a pipe, a socket or a terminal. If it closes during the wait, redsync exits with 1. A signal ends the wait, but
-    /// releases the lock only at a terminal.
+    /// stdin must be a pipe, a socket or a terminal. If it closes during the wait, redsync exits with 1. A
+    /// signal ends the wait, but releases the lock only at a terminal.
     #[command(override_usage = "redsync hold [OPTIONS] NAME")]
     Hold(HoldArgs),
     /// Take the lock and print its lease, for `extend` and `unlock`
@@ -169,25 +174,29 @@ pub(crate) enum Command {
     /// `run` then ends its command. Until then, two clients may work at once. A holder that does not renew
     /// never notices. redsync prints a fence: writes with a smaller one come from the former holder.
     ///
-    /// redsync waits for all nodes, so that no lease stays on a far one. For a hung node, it waits a fortieth of the lease's
-    /// expiry, and about 2s at most.
+    /// redsync waits for all nodes, so that no lease stays on a far one. For a hung node, it waits a fortieth
+    /// of the lease's expiry, and about 2s at most.
     Unlock(UnlockArgs),
     /// Ask the holder of a lock to release it
     ///
-    /// The holder decides. `redsync run --ask-signal SIG` sends a signal to its command, and a program can listen with
-    /// the library. Other holders hear nothing. redsync does not wait for the release: use `run` or `lock` for that.
+    /// The holder decides. `redsync run --ask-signal SIG` sends a signal to its command, and a program can
+    /// listen with the library. Other holders hear nothing. redsync does not wait for the release: use `run`
+    /// or `lock` for that.
     ///
-    /// A command with --slots holds the lock of a slot. Ask for that one: redsync ask '{NAME}:redsync:slot:0'.
+    /// A command with --slots holds the lock of a slot. Ask for that one: redsync ask
+    /// '{NAME}:redsync:slot:0'.
     ///
     /// A request lasts a minute. If the holder was asked already, the first reason stays.
     ///
-    /// The exit code is 1 if no client holds the lock. To take it from a holder that hangs, use `unlock --force`.
+    /// The exit code is 1 if no client holds the lock. To take it from a holder that hangs, use
+    /// `unlock --force`.
     Ask(AskArgs),
     /// List the held locks, with their holders and waiters
     ///
-    /// redsync prints a line for each lock that one client holds on a majority of nodes: the name, the holder,
-    /// the time since its request, the time left, the latest fence, and the waiters. -v adds locks that no
-    /// client holds on a majority. The run records of `once` show only with --all, -v, --json, or a pattern that contains `:done`.
+    /// redsync prints a line for each lock that one client holds on a majority of nodes: the name, the
+    /// holder, the time since its request, the time left, the latest fence, and the waiters. -v adds locks
+    /// that no client holds on a majority. The run records of `once` show only with --all, -v, --json, or a
+    /// pattern that contains `:done`.
     ///
     /// The pattern follows Redis: * matches any text, ? one byte, [ab] one of these bytes, and \ quotes the
     /// next character. Quote the pattern for the shell.
@@ -205,8 +214,9 @@ pub(crate) enum Command {
     /// With --json, `state` is free, held, withheld (free, but restarted nodes do not vote yet), contended
     /// (not free, but no client has a majority), or unknown.
     ///
-    /// If NAME is used with --slots, redsync shows each slot with its holder, and who waits. With --json, they are in
-    /// `slots`, and `state` is held if all are taken. The lock NAME itself then belongs to the first waiter.
+    /// If NAME is used with --slots, redsync shows each slot with its holder, and who waits. With --json,
+    /// they are in `slots`, and `state` is held if all are taken. The lock NAME itself then belongs to the
+    /// first waiter.
     ///
     /// The latest fence belongs to the holder, if it requested one. Other libraries and --no-fence do not.
     /// redsync shows it if a majority of nodes agrees, and each node's counter otherwise. --json always
@@ -214,16 +224,16 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// Check whether the nodes can keep locks, and say what to change
     ///
-    /// redsync asks all nodes at once, for at most 4s, and changes no setting. An error keeps a node from locking. A
-    /// warning means that it may lose locks. A note needs no action. With --quiet, redsync prints only errors and
-    /// warnings, and nothing if there are none.
+    /// redsync asks all nodes at once, for at most 4s, and changes no setting. An error keeps a node from
+    /// locking. A warning means that it may lose locks. A note needs no action. With --quiet, redsync prints
+    /// only errors and warnings, and nothing if there are none.
     ///
     /// The exit code is 0 without errors and warnings. It is 1 if a majority of nodes can keep locks
-    /// nevertheless. Otherwise it is the code of a command that cannot take its lock: 69, 73, 77 or 78, or 64 if a
-    /// server is listed twice.
+    /// nevertheless. Otherwise it is the code of a command that cannot take its lock: 69, 73, 77 or 78, or 64
+    /// if a server is listed twice.
     ///
-    /// redsync tries every command that it needs. It does not know the names of your locks, so it does not check
-    /// the user's key patterns. A lock's own error names a missing pattern.
+    /// redsync tries every command that it needs. It does not know the names of your locks, so it does not
+    /// check the user's key patterns. A lock's own error names a missing pattern.
     Doctor,
     /// Print a completion script for a shell
     Completions {

@@ -1,5 +1,5 @@
-//! The screens of `-h` and `--help`: the usage, a line for each option, and common pitfalls. `-h` leaves out the rare
-//! options.
+//! The screens of `-h` and `--help`: the usage, a line for each option, and common pitfalls. `-h` leaves out
+//! the rare options.
 
 use std::ffi::OsString;
 use std::fmt::Write;

@@ -19,42 +19,44 @@ use crate::text::{duration, messages};
 pub(crate) struct Global {
     /// A node, such as redis://HOST; repeat it for each node
     ///
-    /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,HOST/NAME or
-    /// sqlite:///PATH. Use the same nodes on all machines: 1, 3 or 5 as a rule, and 256 at most.
+    /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,HOST/NAME
+    /// or sqlite:///PATH. Use the same nodes on all machines: 1, 3 or 5 as a rule, and 256 at most.
     ///
     /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group, mode=0666
     /// with all users. Its path stands as it is: write a blank, not %20.
     ///
-    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES hide it. Percent-encode special
-    /// characters in a password: a comma is %2C, an @ is %40.
+    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES hide it.
+    /// Percent-encode special characters in a password: a comma is %2C, an @ is %40.
     #[arg(long = "node", value_name = "URL", global = true)]
     pub(crate) nodes: Vec<String>,
     /// Lock for all users of this machine, without nodes
     ///
     /// Without nodes and without --machine, a lock excludes only processes of the same user on this machine.
-    /// With --machine, the store is /run/lock/redsync (on macOS: /var/tmp/redsync), and every user can take and release its locks.
-    /// REDSYNC_MACHINE=1 does the same. --node and --machine exclude each other. Both override the
-    /// environment and /etc/redsync/nodes.
+    /// With --machine, the store is /run/lock/redsync (on macOS: /var/tmp/redsync), and every user can take
+    /// and release its locks. REDSYNC_MACHINE=1 does the same. --node and --machine exclude each other. Both
+    /// override the environment and /etc/redsync/nodes.
     #[arg(long, global = true)]
     pub(crate) machine: bool,
     /// Begin the key of each lock with TEXT, such as lock:
     ///
-    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several environments apart on one
-    /// server. Names, patterns and leases are always without it, so pass the same prefix to every command. `ls` shows only
-    /// the locks within it.
+    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several environments
+    /// apart on one server. Names, patterns and leases are always without it, so pass the same prefix to
+    /// every command. `ls` shows only the locks within it.
     #[arg(long, value_name = "TEXT", global = true)]
     pub(crate) prefix: Option<String>,
     /// Ignore the votes of restarted nodes [default: on with several nodes]
     ///
-    /// A restarted node may have forgotten the holder. Its vote does not count until it has been up for
-    /// about a second longer than the lock's expiry, or than --at-least. After all nodes start together, the first lock
-    /// therefore takes as long. Use `off` only for servers that keep every write through a restart (appendfsync always).
+    /// A restarted node may have forgotten the holder. Its vote does not count until it has been up for about
+    /// a second longer than the lock's expiry, or than --at-least. After all nodes start together, the first
+    /// lock therefore takes as long. Use `off` only for servers that keep every write through a restart
+    /// (appendfsync always).
     #[arg(long, value_name = "on|off", value_enum, hide_possible_values = true, global = true)]
     pub(crate) restart_guard: Option<Switch>,
     /// The longest expiry of any client [default: 10s with failovers]
     ///
-    /// After a failover, the new server may have forgotten the holder. Its vote does not count for this long. Set the same
-    /// value on all machines. A longer --expiry is refused. Independent servers have no such limit unless you set one.
+    /// After a failover, the new server may have forgotten the holder. Its vote does not count for this long.
+    /// Set the same value on all machines. A longer --expiry is refused. Independent servers have no such
+    /// limit unless you set one.
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
     pub(crate) max_expiry: Option<Duration>,
     /// Print results on stdout and errors on stderr as JSON
@@ -62,8 +64,8 @@ pub(crate) struct Global {
     pub(crate) json: bool,
     /// Print only errors and warnings
     ///
-    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server that evicts keys, the first time, and
-    /// again when it changes.
+    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server that evicts
+    /// keys, the first time, and again when it changes.
     #[arg(long, short, global = true)]
     pub(crate) quiet: bool,
     /// Also print the nodes, and the holder during a wait
@@ -87,24 +89,26 @@ pub(crate) struct RunArgs {
     pub(crate) name: String,
     /// Hold the lock NAME too; repeat the option for each further lock
     ///
-    /// The command starts when redsync has all locks, and loses all if it loses one. The order of the names does
-    /// not matter: commands that name their locks in this way never wait for each other in a circle.
+    /// The command starts when redsync has all locks, and loses all if it loses one. The order of the names
+    /// does not matter: commands that name their locks in this way never wait for each other in a circle.
     ///
-    /// Each lock has its own fence. REDSYNC_FENCE belongs to the first name, REDSYNC_FENCE_2 to the first --and,
-    /// REDSYNC_FENCE_3 to the second.
+    /// Each lock has its own fence. REDSYNC_FENCE belongs to the first name, REDSYNC_FENCE_2 to the first
+    /// --and, REDSYNC_FENCE_3 to the second.
     #[arg(long = "and", value_name = "NAME")]
     pub(crate) and: Vec<String>,
     /// Let up to K commands run at a time, instead of one: 1 to 256
     ///
-    /// Each command has a slot, whose number from 0 on is in REDSYNC_SLOT. No two commands have the same slot at a
-    /// time: use it to choose a port or a directory. A command that finds all slots taken waits, in the order of
-    /// arrival.
+    /// Each command has a slot, whose number from 0 on is in REDSYNC_SLOT. No two commands have the same slot
+    /// at a time: use it to choose a port or a directory. A command that finds all slots taken waits, in the
+    /// order of arrival.
     ///
-    /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one expiry more. Until
-    /// then, redsync refuses any other K. But a command without --slots runs beside those with it, and keeps waiters
-    /// from free slots: all hosts must pass --slots. REDSYNC_FENCE orders the commands of one slot only.
+    /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one expiry
+    /// more. Until then, redsync refuses any other K. But a command without --slots runs beside those with
+    /// it, and keeps waiters from free slots: all hosts must pass --slots. REDSYNC_FENCE orders the commands
+    /// of one slot only.
     ///
-    /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for each other for ever.
+    /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for each
+    /// other for ever.
     #[arg(long, value_name = "K", conflicts_with_all = ["and", "shared"])]
     pub(crate) slots: Option<u32>,
     /// With --slots: take N slots for this command [default: 1]
@@ -119,8 +123,8 @@ pub(crate) struct RunArgs {
     pub(crate) on_lost: OnLost,
     /// Signal the command, once, after `redsync ask`
     ///
-    /// redsync then asks the nodes once a second, and prints who asks. The signals are those of --warn-signal, and go to
-    /// the same processes. Without this option, nobody hears of the request.
+    /// redsync then asks the nodes once a second, and prints who asks. The signals are those of
+    /// --warn-signal, and go to the same processes. Without this option, nobody hears of the request.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) ask_signal: Option<Signal>,
     /// Signal the command, once, when its lock is at risk
@@ -131,15 +135,15 @@ pub(crate) struct RunArgs {
     /// --max-hold. The command can then save its state. SIGTERM follows when a sixth is left, unless a later
     /// renewal succeeds. A lock can also be lost without this warning.
     ///
-    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only. The others go to the command
-    /// alone.
+    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only. The others
+    /// go to the command alone.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) warn_signal: Option<Signal>,
     /// Forward signals to the command alone, not to its children
     ///
-    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal ends the command, its
-    /// remaining processes get SIGTERM. While redsync waits for the lock, it ignores USR1 and USR2, and without a terminal
-    /// also HUP.
+    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal ends the
+    /// command, its remaining processes get SIGTERM. While redsync waits for the lock, it ignores USR1 and
+    /// USR2, and without a terminal also HUP.
     #[arg(long)]
     pub(crate) signal_command_only: bool,
     /// Run `sh -c TEXT` instead of COMMAND
@@ -149,18 +153,20 @@ pub(crate) struct RunArgs {
     shell: Option<OsString>,
     /// The longest time to hold the lock [default: no limit]
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync ends the command
-    /// as if the lock were lost, and exits with 74. Use it for a command that may hang and keep its lock.
+    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync ends
+    /// the command as if the lock were lost, and exits with 74. Use it for a command that may hang and keep
+    /// its lock.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
     /// The shortest time to keep the lock closed
     ///
-    /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once, and the nodes
-    /// keep the lock closed for the rest. Use it for a short job that many machines start at the same time:
-    /// the others then give up (--try, --wait) instead of running it again. `once` runs a job once in each period.
+    /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once, and the
+    /// nodes keep the lock closed for the rest. Use it for a short job that many machines start at the same
+    /// time: the others then give up (--try, --wait) instead of running it again. `once` runs a job once in
+    /// each period.
     ///
-    /// A restarted node may have forgotten a closed lock, so its vote does not count for this time. A command that uses
-    /// the same lock without --at-least needs --max-expiry DUR instead.
+    /// A restarted node may have forgotten a closed lock, so its vote does not count for this time. A command
+    /// that uses the same lock without --at-least needs --max-expiry DUR instead.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) at_least: Option<Duration>,
     /// The command and its arguments
@@ -183,20 +189,22 @@ pub(crate) struct LeadArgs {
 pub(crate) struct OnceArgs {
     /// The times of the job, as in a crontab: '30 2 * * *' or @daily
     ///
-    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as 'TZ=Europe/Berlin ', else the
-    /// variable TZ, else the system's.
+    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as 'TZ=Europe/Berlin
+    /// ', else the variable TZ, else the system's.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Without a schedule: the shortest gap between two planned starts
     ///
-    /// In whole seconds. It counts from the call that last ran the command. The command is also due after more than two thirds
-    /// of it, if no call was skipped lately. So a daily command runs every day, even after random delays.
+    /// In whole seconds. It counts from the call that last ran the command. The command is also due after
+    /// more than two thirds of it, if no call was skipped lately. So a daily command runs every day, even
+    /// after random delays.
     #[arg(long, value_name = "DUR", value_parser = period)]
     pub(crate) every: Option<Duration>,
     /// Record the run before the command starts, so that a failure does not repeat it
     ///
-    /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the command runs
-    /// again. With this option, a command that fails or crashes does not run again until it is due.
+    /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the
+    /// command runs again. With this option, a command that fails or crashes does not run again until it is
+    /// due.
     #[arg(long)]
     pub(crate) at_most_once: bool,
     /// Exit with CODE, from 0 to 255, if the command has already run [default: 0]
@@ -204,9 +212,10 @@ pub(crate) struct OnceArgs {
     pub(crate) skipped: Option<u8>,
     /// Whether to run the command if restarted nodes may have forgotten its run
     ///
-    /// With --schedule, that is so if most nodes have started since five minutes before the scheduled time. By default, the
-    /// command then runs, or with --at-most-once, redsync exits with 69. With --every, the default is 69, for up to two thirds of
-    /// a period. redsync warns if a run or a skip rests on a guess, also with --quiet.
+    /// With --schedule, that is so if most nodes have started since five minutes before the scheduled time.
+    /// By default, the command then runs, or with --at-most-once, redsync exits with 69. With --every, the
+    /// default is 69, for up to two thirds of a period. redsync warns if a run or a skip rests on a guess,
+    /// also with --quiet.
     #[arg(long, value_name = "run|skip", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["run", "skip"]).map(|what| what == "run"))]
     pub(crate) unknown: Option<bool>,
@@ -220,7 +229,8 @@ pub(crate) struct LeaderArgs {
     pub(crate) name: String,
     /// Print a line for each change, until redsync is ended; an empty line means that no leader is known
     ///
-    /// redsync asks the nodes every second. It may miss a leader for a shorter time, but never goes back to an earlier one.
+    /// redsync asks the nodes every second. It may miss a leader for a shorter time, but never goes back to
+    /// an earlier one.
     #[arg(long)]
     pub(crate) watch: bool,
 }
@@ -239,8 +249,8 @@ pub(crate) struct HoldArgs {
     pub(crate) lock: LockArgs,
     /// The longest time to hold the lock [default: no limit]
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync reports the lock as lost,
-    /// and exits with 74. Use it for a program that may hang and keep its lock.
+    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync
+    /// reports the lock as lost, and exits with 74. Use it for a program that may hang and keep its lock.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
 }
@@ -260,17 +270,17 @@ pub(crate) struct AcquireArgs {
     pub(crate) lock_delay: Option<Duration>,
     /// A node's time to answer, as a share of the expiry [default: 0.05]
     ///
-    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the expiry. Use a larger share for
-    /// short locks on slow networks or busy machines. If all nodes are files on this machine, the default is
-    /// 0.25.
+    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the expiry. Use
+    /// a larger share for short locks on slow networks or busy machines. If all nodes are files on this
+    /// machine, the default is 0.25.
     #[arg(long, value_name = "F", value_parser = factor)]
     pub(crate) timeout_factor: Option<f64>,
     /// Wait at most this long; 0 means --try [default: no limit]
     ///
     /// A number without a unit means seconds. --timeout is the same, as in flock(1).
     ///
-    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries until this limit, and then
-    /// exits with 69. Without --wait, it retries for one expiry.
+    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries until this
+    /// limit, and then exits with 69. Without --wait, it retries for one expiry.
     #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration::parse_wait, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Do not wait: exit at once if the lock is taken
@@ -280,9 +290,9 @@ pub(crate) struct AcquireArgs {
     no_wait: bool,
     /// Take the lock as a reader, beside other readers only
     ///
-    /// Use it for commands that only read, next to others that write without --shared. All wait in one queue, so a
-    /// stream of readers does not keep a writer out. A reader that crashes keeps writers out until its own lease
-    /// expires. To write, release the lock and take it again without --shared.
+    /// Use it for commands that only read, next to others that write without --shared. All wait in one queue,
+    /// so a stream of readers does not keep a writer out. A reader that crashes keeps writers out until its
+    /// own lease expires. To write, release the lock and take it again without --shared.
     #[arg(short, long, overrides_with = "exclusive")]
     pub(crate) shared: bool,
     /// Take the lock alone, which is the default

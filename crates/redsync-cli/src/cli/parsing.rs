@@ -54,7 +54,8 @@ pub(crate) fn parse(
 
 /// The command line of `run`, without the other commands and without any help.
 ///
-/// clap takes as long to build all commands as the kernel takes to start a program, and a script may call `run` often.
+/// clap takes as long to build all commands as the kernel takes to start a program, and a script may call
+/// `run` often.
 #[derive(Parser)]
 struct OnlyRun {
     #[command(subcommand)]
@@ -162,7 +163,8 @@ fn message(error: &clap::Error) -> String {
     let text = text.strip_prefix("error: ").unwrap_or(text).replace("\n  tip: ", "\n\ntip: ");
     let paragraphs =
         text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
-    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes nothing but a name has a use for that.
+    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes nothing but a
+    // name has a use for that.
     let takes_command = ["", "run ", "lead ", "once "].contains(&&*command);
     let is_mistyped = takes_command || text.contains("tip: a similar");
     let paragraphs = paragraphs.filter_map(|paragraph| match paragraph.starts_with("tip: to pass '-") {

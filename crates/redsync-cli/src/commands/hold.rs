@@ -1,7 +1,7 @@
 //! `hold`: holds a lock for another program, until that program writes `release` or closes stdin.
 //!
-//! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin shows that the program's work has
-//! ended, so neither a signal nor a failed renewal releases the lock.
+//! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin shows that the
+//! program's work has ended, so neither a signal nor a failed renewal releases the lock.
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal, Read};
@@ -108,7 +108,8 @@ pub(crate) async fn hold(
     Ok(exit)
 }
 
-/// Fails for a stdin that ends by itself, such as /dev/null. The program would read `held`, and then work without the lock.
+/// Fails for a stdin that ends by itself, such as /dev/null. The program would read `held`, and then work
+/// without the lock.
 fn refuse_file_as_stdin() -> Result<(), Failure> {
     match fstat(io::stdin()).map(|stdin| FileType::from_raw_mode(stdin.st_mode)) {
         Ok(FileType::Fifo | FileType::Socket) => Ok(()),
@@ -142,8 +143,8 @@ fn read_to_release(mut stdin: impl Read) -> bool {
     }
 }
 
-/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal the program, which needs its lock
-/// while it finishes.
+/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal the
+/// program, which needs its lock while it finishes.
 async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) -> Exit {
     loop {
         let signal = signals.next().await;
@@ -154,8 +155,8 @@ async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) 
     }
 }
 
-/// Prints an event when the lock is at risk, and one when a renewal ends the risk. The lock stays held if the program does
-/// not read them.
+/// Prints an event when the lock is at risk, and one when a renewal ends the risk. The lock stays held if the
+/// program does not read them.
 async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallible {
     loop {
         guards.at_risk().await;
@@ -177,8 +178,8 @@ fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
     Failure::new(Exit::Lost, "lost", message)
 }
 
-/// Prints `event`, or drops it if the pipe is full. A blocking write would stall the renewals, and the exit that reports a
-/// loss.
+/// Prints `event`, or drops it if the pipe is full. A blocking write would stall the renewals, and the exit
+/// that reports a loss.
 fn print_if_read(event: &Value) {
     let stdout = io::stdout();
     if poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&Timespec::default())) != Ok(0) {

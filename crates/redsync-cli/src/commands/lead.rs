@@ -1,5 +1,5 @@
-//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a back-off after the command ends by
-//! itself.
+//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a back-off after the
+//! command ends by itself.
 
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -22,7 +22,8 @@ use crate::process::terminate::TerminationResult;
 use crate::report::{Failure, Report};
 use crate::store::nodes::Fleet;
 
-/// Campaigns and runs the command, again and again. See `docs/internals/decisions.md#a-leader-whose-command-ends`.
+/// Campaigns and runs the command, again and again. See
+/// `docs/internals/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(
     fleet: &Fleet,
     args: &LeadArgs,
@@ -69,8 +70,8 @@ pub(crate) async fn lead(
             Next::End => return Ok(exit),
             Next::Campaign => {}
             Next::Pause(status) => {
-                // Checks for a signal that came during the release. It ends this candidate, and the note below would be
-                // false.
+                // Checks for a signal that came during the release. It ends this candidate, and the note
+                // below would be false.
                 wait(Duration::ZERO, signals).await?;
                 let pause = pause.after(began.elapsed());
                 let message = format!(

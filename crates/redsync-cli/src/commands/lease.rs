@@ -1,5 +1,5 @@
-//! `lock`, `extend` and `unlock`. No process stays behind to hold the lock: `lock` prints a lease as one line of text, and
-//! the other two take it as their argument.
+//! `lock`, `extend` and `unlock`. No process stays behind to hold the lock: `lock` prints a lease as one line
+//! of text, and the other two take it as their argument.
 
 use std::fs::{self, File};
 use std::io;
@@ -118,7 +118,8 @@ fn refuse_closed_stdout() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The failure to extend or release `lease`. Names the nodes that redsync queried, because the lease may be from others.
+/// The failure to extend or release `lease`. Names the nodes that redsync queried, because the lease may be
+/// from others.
 fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
     let (Error::AlreadyExpired { operation, .. } | Error::Taken { operation, .. }) = &error else {
         return error.into();

@@ -83,7 +83,8 @@ fn held_in_text(listing: &Listing) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// The width of a column with cells of these lengths. A cell that is far longer than most shifts only its own line.
+/// The width of a column with cells of these lengths. A cell that is far longer than most shifts only its own
+/// line.
 fn width_of(mut lengths: Vec<usize>) -> usize {
     const MOST_PADDING: usize = 24;
     lengths.sort_unstable();

@@ -48,8 +48,8 @@ fn render() -> io::Result<String> {
     Ok(page)
 }
 
-/// Renders a subcommand as one subsection. Options that are already `described` are only listed by name. The others are
-/// added to `described`.
+/// Renders a subcommand as one subsection. Options that are already `described` are only listed by name. The
+/// others are added to `described`.
 fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> {
     let title = command.get_display_name().unwrap_or(command.get_name()).replace('-', " ");
     let mut repeated = Vec::new();

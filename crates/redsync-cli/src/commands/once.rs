@@ -1,5 +1,6 @@
-//! `once`: runs a command once at each scheduled time, or in each period, over all machines. It checks the record of the last run, takes the lock,
-//! checks again, and runs the command as `run` does. Then it records the run.
+//! `once`: runs a command once at each scheduled time, or in each period, over all machines. It checks the
+//! record of the last run, takes the lock, checks again, and runs the command as `run` does. Then it records
+//! the run.
 
 use std::future::pending;
 use std::time::Duration;
@@ -131,8 +132,8 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
     args.unknown.map_or(job.clone(), |runs| job.run_if_unknown(runs))
 }
 
-/// Completes when this call has waited behind others for `limit`. The next callers then take over, so that processes
-/// do not pile up while a job fails or hangs. `--wait` replaces this limit.
+/// Completes when this call has waited behind others for `limit`. The next callers then take over, so that
+/// processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
 async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
     if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
@@ -173,7 +174,8 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
     let mut waits: Vec<Duration> = error.nodes().iter().filter_map(wait).collect();
     waits.sort_unstable();
     let (total, tolerated) = (fleet.size(), fleet.tolerated());
-    // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes are the cause.
+    // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes are the
+    // cause.
     let lacking = error.nodes().len().saturating_sub(tolerated);
     let wait = lacking.checked_sub(1).and_then(|index| waits.get(index)).filter(|_| args.unknown.is_none());
     let failure = Failure::from(error);

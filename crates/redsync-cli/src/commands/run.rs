@@ -142,8 +142,8 @@ pub(crate) async fn exit(
     }
 }
 
-/// Takes the locks. Starts the watchdog while the first request is in flight, because starting a program takes about as
-/// long.
+/// Takes the locks. Starts the watchdog while the first request is in flight, because starting a program
+/// takes about as long.
 async fn lock(
     fleet: &Fleet,
     args: &RunArgs,
@@ -173,7 +173,8 @@ async fn lock(
     Ok((guards, watchdog))
 }
 
-/// Starts the process that enforces the deadline if redsync stalls or is killed, unless the command may outlive its lock.
+/// Starts the process that enforces the deadline if redsync stalls or is killed, unless the command may
+/// outlive its lock.
 pub(crate) fn watchdog(args: &RunArgs, report: &Report) -> Watchdog {
     match args.on_lost {
         OnLost::Terminate => Watchdog::start(args.acquire.expiry(), report),
@@ -185,8 +186,8 @@ fn exit_without_lock(status: ExitStatus) -> Exit {
     if status.success() { Exit::Lost } else { Exit::Command(status) }
 }
 
-/// True if a failed release proves that the lock was lost: the guard says so, or every node that did not release it has
-/// replied.
+/// True if a failed release proves that the lock was lost: the guard says so, or every node that did not
+/// release it has replied.
 pub(crate) fn is_certain_loss(error: &Error) -> bool {
     let silent = |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });
     match error.kind() {

@@ -23,7 +23,8 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
         let last = ScheduledRun::all(fleet, &args.name).await.pop();
         let text = match &last {
             Some(last) => last.in_text(),
-            // Finding the records of --every takes a scan of the servers' keys. Scripts that poll do not need them.
+            // Finding the records of --every takes a scan of the servers' keys. Scripts that poll do not need
+            // them.
             None if report.json || args.exit_code => String::new(),
             None => run_records::last_runs(fleet, &args.name).await,
         };

@@ -29,14 +29,14 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts the command with the lock and `variables` in its environment. On Linux, the kernel sends it SIGTERM if redsync
-    /// dies, unless the command may outlive its lock.
+    /// Starts the command with the lock and `variables` in its environment. On Linux, the kernel sends it
+    /// SIGTERM if redsync dies, unless the command may outlive its lock.
     ///
     /// The command leads its own process group, so that signals reach it and its children, but no other
     /// process.
     ///
-    /// SAFETY RULE (protocol §11): to the kernel, the *thread* that forks is the parent. This thread must live as long as
-    /// redsync, so only the main thread may call this.
+    /// SAFETY RULE (protocol §11): to the kernel, the *thread* that forks is the parent. This thread must
+    /// live as long as redsync, so only the main thread may call this.
     pub(crate) fn spawn(
         args: &RunArgs,
         guards: &Guards,
@@ -47,8 +47,8 @@ impl Child {
         let (command, on_lost) = (&args.command, args.on_lost);
         let (name, arguments) =
             command.split_first().ok_or_else(|| Failure::usage("the command is missing"))?;
-        // Searches PATH before the fork, to keep the time until exec(2) short. Until then, the child has redsync's signal
-        // handlers, which would swallow the parent-death signal.
+        // Searches PATH before the fork, to keep the time until exec(2) short. Until then, the child has
+        // redsync's signal handlers, which would swallow the parent-death signal.
         let mut start = Command::new(setuid::find_in_path(name).unwrap_or_else(|| name.into()));
         start.arg0(name).args(arguments);
         environment::describe(args, guards, &mut start);

@@ -1,7 +1,8 @@
 //! Programs within the command that pass signals on: an inner redsync, and timeout(1).
 //!
-//! redsync signals only such a program, and not the processes below it. These would otherwise get SIGTERM twice, and the
-//! second one could abort their clean-up. Also, only an inner redsync knows whether its command may get SIGCONT.
+//! redsync signals only such a program, and not the processes below it. These would otherwise get SIGTERM
+//! twice, and the second one could abort their clean-up. Also, only an inner redsync knows whether its
+//! command may get SIGCONT.
 
 use std::collections::HashSet;
 
@@ -10,7 +11,8 @@ use rustix::process::Pid;
 use crate::process::process_table::Process;
 use crate::sys::name_of;
 
-/// Returns `processes` without those to which one of them forwards signals. `redsync` is the name of this program.
+/// Returns `processes` without those to which one of them forwards signals. `redsync` is the name of this
+/// program.
 pub(crate) fn without_forwarded(mut processes: Vec<Process>, redsync: Option<&str>) -> Vec<Process> {
     let parents: HashSet<Pid> = processes.iter().filter_map(|process| process.parent).collect();
     let mut covered = HashSet::new();

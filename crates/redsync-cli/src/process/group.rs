@@ -24,8 +24,8 @@ impl Group {
         Self { leader, started: Process::of(leader).map(|leader| leader.started) }
     }
 
-    /// True if the group has ended, and its id was reused for another process. That can happen while redsync waits for
-    /// processes outside the group.
+    /// True if the group has ended, and its id was reused for another process. That can happen while redsync
+    /// waits for processes outside the group.
     pub(crate) fn is_replaced(self) -> bool {
         self.started.is_some_and(|started| {
             Process::of(self.leader).is_some_and(|now| !now.may_have_started_at(started))
@@ -46,8 +46,8 @@ impl Group {
         send_to(outside, signal);
     }
 
-    /// Does the same with SIGKILL. SIGCONT follows, because su and sudo stop when their child does, and redsync may lack the
-    /// permission to kill them.
+    /// Does the same with SIGKILL. SIGCONT follows, because su and sudo stop when their child does, and
+    /// redsync may lack the permission to kill them.
     pub(crate) fn kill_with(self, outside: &[Identity]) {
         self.send_with(outside, Signal::KILL);
         self.send_with(outside, Signal::CONT);
@@ -60,7 +60,8 @@ impl Group {
         test_kill_process_group(self.leader) == Err(Errno::SRCH)
     }
 
-    /// True if the group has members, and redsync may signal none of them. On macOS, also true for a group of zombies.
+    /// True if the group has members, and redsync may signal none of them. On macOS, also true for a group of
+    /// zombies.
     pub(crate) fn is_forbidden(self) -> bool {
         test_kill_process_group(self.leader) == Err(Errno::PERM)
     }

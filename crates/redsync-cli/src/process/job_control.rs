@@ -1,7 +1,7 @@
 //! Job control: forwards signals to the command, and handles Ctrl-Z, `fg` and `bg`.
 //!
-//! The shell sees only redsync, while the command has a process group of its own. The two stop and continue together,
-//! because a stopped redsync does not renew the lock.
+//! The shell sees only redsync, while the command has a process group of its own. The two stop and continue
+//! together, because a stopped redsync does not renew the lock.
 
 use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
@@ -43,7 +43,8 @@ pub(crate) struct Job {
     was_interrupted: bool,
     /// The key that ended the command, until redsync passes it on to its own group.
     key: Option<Signal>,
-    /// Until this time, a SIGSTOP of the command is assumed to come from the watchdog, which will continue it.
+    /// Until this time, a SIGSTOP of the command is assumed to come from the watchdog, which will continue
+    /// it.
     ignores_stop_until: Option<Instant>,
     /// True once the command itself has ended. Processes that it started may still run.
     has_ended: bool,
@@ -175,7 +176,8 @@ impl Job {
     /// Waits until the caller has to act. Cancel safe.
     pub(crate) async fn next(&mut self) -> Action {
         loop {
-            // Without a terminal, no shell waits for the job to stop, so redsync does not follow a stopped command.
+            // Without a terminal, no shell waits for the job to stop, so redsync does not follow a stopped
+            // command.
             if let (Some(terminal), State::Stopped(by)) = (&mut self.terminal, state(self.command.leader))
                 && !(by == Signal::STOP
                     && self.ignores_stop_until.is_some_and(|until| Instant::now() < until))
@@ -209,8 +211,9 @@ impl Job {
         }
     }
 
-    /// Stops the command and then redsync itself. Returns when redsync continues; the command is still stopped. The command
-    /// first gets SIGTSTP, and [`STOP_GRACE`] to handle it, unless `cut_off` completes earlier.
+    /// Stops the command and then redsync itself. Returns when redsync continues; the command is still
+    /// stopped. The command first gets SIGTSTP, and [`STOP_GRACE`] to handle it, unless `cut_off` completes
+    /// earlier.
     ///
     /// Processes outside the group go on, as under a shell. The watchdog stops them at the deadline.
     pub(crate) async fn stop(&mut self, cut_off: impl Future<Output = ()>) {
@@ -248,13 +251,13 @@ impl Job {
         if let Some(terminal) = &self.terminal {
             terminal.take_back();
         }
-        // redsync stops itself with TTIN. The kernel ignores TTIN if no process could continue redsync: in an orphaned
-        // group, or as the first process of a container. STOP would stop redsync there for ever, and TSTP goes to redsync's
-        // own handler.
+        // redsync stops itself with TTIN. The kernel ignores TTIN if no process could continue redsync: in an
+        // orphaned group, or as the first process of a container. STOP would stop redsync there for ever, and
+        // TSTP goes to redsync's own handler.
         if has_stopped_by_itself {
-            // The terminal stopped its foreground group, which is the command's. The shell waits for redsync's group, and so may a
-            // script in that group. One signal stops them together: if the script stopped first, the shell could continue the group
-            // before redsync had stopped.
+            // The terminal stopped its foreground group, which is the command's. The shell waits for
+            // redsync's group, and so may a script in that group. One signal stops them together: if the
+            // script stopped first, the shell could continue the group before redsync had stopped.
             let _ = kill_process_group(getpgrp(), Signal::TTIN);
             self.signals.continued(STOP_TIMEOUT).await;
         } else if !self.signals.continued(Duration::ZERO).await {
@@ -306,8 +309,8 @@ impl Job {
         if let Some(signal) = fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal))
             && !self.is_command_only
         {
-            // The command's group got a signal that redsync missed: a key before the listener started, or `kill 0`. The
-            // rest of the work needs it too.
+            // The command's group got a signal that redsync missed: a key before the listener started, or
+            // `kill 0`. The rest of the work needs it too.
             self.work().pass_on(signal);
         }
         if let Some(signal) = self.key.or(self.received) {
@@ -331,14 +334,16 @@ impl Job {
         self.escalation = Some(Signal::TERM);
     }
 
-    /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group would run on.
+    /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group
+    /// would run on.
     pub(crate) fn finish(self) {
         if let Some(key) = self.key {
             let _ = kill_process_group(getpgrp(), key);
         }
     }
 
-    /// Passes a signal of the terminal on to the processes outside the group. Returns false if there was none.
+    /// Passes a signal of the terminal on to the processes outside the group. Returns false if there was
+    /// none.
     fn relay(&mut self) -> bool {
         let Some(signal) = self.listener.as_ref().and_then(KeyListener::received) else { return false };
         let command = self.command.leader;

@@ -1,8 +1,9 @@
-//! The key listener: a process in the command's group that reports which signals the terminal has sent to that group.
+//! The key listener: a process in the command's group that reports which signals the terminal has sent to
+//! that group.
 //!
-//! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit with any code, while its
-//! worker goes on. The listener blocks all signals, and wakes redsync with SIGCHLD when one is pending. It reports only one
-//! signal, so redsync then replaces it.
+//! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit with any
+//! code, while its worker goes on. The listener blocks all signals, and wakes redsync with SIGCHLD when one
+//! is pending. It reports only one signal, so redsync then replaces it.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -49,7 +50,8 @@ impl KeyListener {
         sys::received_key(Process::if_alive(&self.process)?.pid, &self.output, &TERMINAL_SIGNALS)
     }
 
-    /// Call this before the last [`received`](Self::received): the command may end before the listener has reported its key.
+    /// Call this before the last [`received`](Self::received): the command may end before the listener has
+    /// reported its key.
     pub(crate) fn catch_up(&self) {
         if let Some(process) = Process::if_alive(&self.process) {
             sys::wait_for_listener(process.pid, &self.output);

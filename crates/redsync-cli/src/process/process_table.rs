@@ -1,5 +1,5 @@
-//! Queries on the system's process table: children, descendants, and whether a process still runs. Pids are reused, so a
-//! process is identified by its pid and its start time.
+//! Queries on the system's process table: children, descendants, and whether a process still runs. Pids are
+//! reused, so a process is identified by its pid and its start time.
 
 use std::collections::HashSet;
 
@@ -38,12 +38,14 @@ impl Process {
 
     /// The running processes among the roots and their descendants, parents first.
     ///
-    /// Follows the kernel's lists of children if it has any. Then the time does not depend on the other processes of the machine.
+    /// Follows the kernel's lists of children if it has any. Then the time does not depend on the other
+    /// processes of the machine.
     pub(crate) fn families(roots: impl Fn() -> Vec<Self>) -> Vec<Self> {
         let mut found = Vec::new();
         if are_children_listed() {
             let (mut seen, mut next) = (HashSet::new(), 0);
-            // Two passes, because a process whose parent ends during the scan moves to a list that was already read.
+            // Two passes, because a process whose parent ends during the scan moves to a list that was
+            // already read.
             for _ in 0..2 {
                 found.extend(roots().into_iter().filter(|root| seen.insert(root.pid)));
                 while let Some(parent) = found.get(next).map(|parent| parent.pid) {
@@ -87,8 +89,8 @@ impl Process {
         Self::of(self.pid).filter(|now| now.is_same_as(self) && !now.is_zombie())
     }
 
-    /// True if `earlier` is a snapshot of this process. If the system hides a start time, the groups must match, because
-    /// another user's process may have reused the pid.
+    /// True if `earlier` is a snapshot of this process. If the system hides a start time, the groups must
+    /// match, because another user's process may have reused the pid.
     pub(crate) fn is_same_as(&self, earlier: &Self) -> bool {
         let is_hidden = [self.started, earlier.started].contains(&UNKNOWN_START);
         self.pid == earlier.pid

@@ -1,7 +1,8 @@
 //! Reaps orphans: children that redsync did not start, so that they do not remain as zombies.
 //!
-//! redsync inherits orphans as the first process of a container, as a subreaper (`tree`), or from a shell that started it
-//! with `exec`. After each SIGCHLD, it reaps all zombies among its children, except the command.
+//! redsync inherits orphans as the first process of a container, as a subreaper (`tree`), or from a shell
+//! that started it with `exec`. After each SIGCHLD, it reaps all zombies among its children, except the
+//! command.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -31,7 +32,8 @@ impl Reaper {
         self.command.set(Some(command));
     }
 
-    /// Makes redsync wait for a child that got SIGKILL, because the first process of a container may never reap it.
+    /// Makes redsync wait for a child that got SIGKILL, because the first process of a container may never
+    /// reap it.
     pub(crate) fn reap_before_exit(&self, killed: Pid) {
         self.killed.set(Some(killed));
     }

@@ -1,5 +1,5 @@
-//! The locks under which a command runs, and the times that follow from them: when the command gets SIGTERM and SIGKILL
-//! ([`Margins`]), when `--max-hold` ends, and which deadline the watchdog gets.
+//! The locks under which a command runs, and the times that follow from them: when the command gets SIGTERM
+//! and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the watchdog gets.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -58,8 +58,8 @@ impl<'a> RunLock<'a> {
         }
     }
 
-    /// Sends the watchdog the token that the command will have in its environment, and the first deadline. Returns false if
-    /// the watchdog has ended.
+    /// Sends the watchdog the token that the command will have in its environment, and the first deadline.
+    /// Returns false if the watchdog has ended.
     pub(crate) fn expect_command(&self) -> bool {
         let is_told = self.first.is_none_or(|guard| self.watchdog.expect(guard.token()));
         self.send_deadline();
@@ -103,8 +103,8 @@ impl<'a> RunLock<'a> {
         self.max_hold.filter(|limit| limit.is_end_of(self.guards, self.expiry))
     }
 
-    /// True if `--max-hold` leaves room for one more expiry. The guard applies the limit to its own renewals, but not to
-    /// calls of `extend`.
+    /// True if `--max-hold` leaves room for one more expiry. The guard applies the limit to its own renewals,
+    /// but not to calls of `extend`.
     pub(crate) fn may_extend(&self) -> bool {
         self.max_hold.is_none_or(|limit| SystemClock.now() + self.expiry <= limit.end)
     }
@@ -112,10 +112,11 @@ impl<'a> RunLock<'a> {
 
 /// The remaining validity at which redsync signals the command.
 ///
-/// The guard starts to renew the lock when a third of its time has passed, and retries after a failure. When a sixth of the
-/// expiry is left, renewal has failed for half of the expiry. The command then gets the rest of the time, 2 s at most, to
-/// clean up. SIGKILL needs time too: the process may have to free memory or wait for a disk, and a busy machine delays both
-/// it and redsync. The last twentieth, 500 ms at most, is for that.
+/// The guard starts to renew the lock when a third of its time has passed, and retries after a failure. When
+/// a sixth of the expiry is left, renewal has failed for half of the expiry. The command then gets the rest
+/// of the time, 2 s at most, to clean up. SIGKILL needs time too: the process may have to free memory or wait
+/// for a disk, and a busy machine delays both it and redsync. The last twentieth, 500 ms at most, is for
+/// that.
 #[derive(Clone, Copy)]
 pub(crate) struct Margins {
     /// The command gets SIGTERM when no more than this is left.
@@ -147,8 +148,8 @@ impl MaxHold {
         Self { length, end: SystemClock.now() + length }
     }
 
-    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the limit, and skips a renewal
-    /// that would gain little.
+    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the limit, and
+    /// skips a renewal that would gain little.
     fn is_end_of(self, guards: &Guards, expiry: Duration) -> bool {
         guards.valid_until() + expiry / 20 + Duration::from_millis(10) >= self.end
     }
@@ -170,8 +171,8 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
         if left.is_zero() {
             return;
         }
-        // The validity shrinks if a node reports that it has no lease, and `lost` fires only when none is left. So this
-        // polls, and is late by at most half of the margin.
+        // The validity shrinks if a node reports that it has no lease, and `lost` fires only when none is
+        // left. So this polls, and is late by at most half of the margin.
         let next_check = next_tick(margin / 2).min(now + left);
         tokio::select! {
             biased;
@@ -181,8 +182,8 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
     }
 }
 
-/// The next time for a check that is due every `interval`, or more often. All checks use the same times, so an
-/// idle redsync wakes once for all of them.
+/// The next time for a check that is due every `interval`, or more often. All checks use the same times, so
+/// an idle redsync wakes once for all of them.
 pub(crate) fn next_tick(interval: Duration) -> Instant {
     let interval = u64::try_from(interval.min(LONGEST_TICK).as_nanos()).unwrap_or(u64::MAX).max(1);
     Instant::from_nanos((SystemClock.now().as_nanos() / interval + 1) * interval)

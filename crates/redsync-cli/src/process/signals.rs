@@ -1,5 +1,5 @@
-//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on to the command;
-//! [`JobSignals`] drive job control.
+//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on to the
+//! command; [`JobSignals`] drive job control.
 
 use std::fs::File;
 use std::future::{Future, pending, poll_fn};
@@ -28,8 +28,8 @@ pub(crate) struct Signals {
     has_seen_ctrl_c: bool,
 }
 
-/// What HUP, USR1 and USR2 do to a redsync that waits. Tools send them to a service on every machine, to reload
-/// it or to reopen its logs.
+/// What HUP, USR1 and USR2 do to a redsync that waits. Tools send them to a service on every machine, to
+/// reload it or to reopen its logs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnReload {
     End,
@@ -45,8 +45,8 @@ impl Signals {
 
     /// Installs the handlers.
     ///
-    /// A signal that was ignored when redsync started stays ignored, so that the command inherits this. `nohup` relies on
-    /// it, and so do scripts: a shell ignores INT and QUIT for a command with `&`.
+    /// A signal that was ignored when redsync started stays ignored, so that the command inherits this.
+    /// `nohup` relies on it, and so do scripts: a shell ignores INT and QUIT for a command with `&`.
     pub(crate) fn listen(on_reload: OnReload) -> Result<Self, Failure> {
         let wanted = Self::ALL.into_iter().filter(|signal| !sys::was_ignored_at_start(*signal));
         let streams = wanted.map(|signal| Ok((signal, stream(signal)?))).collect::<Result<_, Failure>>()?;
@@ -81,7 +81,8 @@ impl Signals {
         self.requests_exit
     }
 
-    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not from kill(2).
+    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not from
+    /// kill(2).
     pub(crate) fn may_be_ctrl_c(&mut self, signal: Signal) -> bool {
         let (Signal::INT, Some(interrupts)) = (signal, &mut self.interrupts) else { return false };
         let senders: Vec<_> =

@@ -1,5 +1,5 @@
-//! Explains why a command did not start. The error of execve(2) is often misleading, so this also reads the start of the
-//! program's file.
+//! Explains why a command did not start. The error of execve(2) is often misleading, so this also reads the
+//! start of the program's file.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -15,7 +15,8 @@ use crate::process::setuid;
 use crate::report::Failure;
 use crate::text::secrets::masked;
 
-/// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot be executed.
+/// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot be
+/// executed.
 pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure {
     let name = command.first().map(OsString::as_os_str).unwrap_or_default();
     // If the user forgets --node, the "command" is the node's URL, which may contain a password.
@@ -94,7 +95,8 @@ fn interpreter(program: &OsStr) -> Option<String> {
 /// The first bytes of the program's file.
 fn beginning(program: &OsStr) -> Option<Vec<u8>> {
     let mut head = Vec::new();
-    // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened, because a FIFO would block.
+    // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened, because a FIFO
+    // would block.
     let path = setuid::find_in_path(program).filter(|path| path.is_file())?;
     File::open(path).ok()?.take(256).read_to_end(&mut head).ok()?;
     Some(head)

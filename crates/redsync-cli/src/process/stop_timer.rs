@@ -1,8 +1,9 @@
-//! Stops the command's processes with SIGSTOP at the deadline. While the watchdog is busy with a scan, a timer thread does
-//! it.
+//! Stops the command's processes with SIGSTOP at the deadline. While the watchdog is busy with a scan, a
+//! timer thread does it.
 //!
-//! SAFETY RULE (protocol §11): the first signal is SIGSTOP, because it can be sent without a scan, and can be undone.
-//! SIGKILL has to wait for a scan: once a parent has ended, its children can no longer be traced to the command.
+//! SAFETY RULE (protocol §11): the first signal is SIGSTOP, because it can be sent without a scan, and can be
+//! undone. SIGKILL has to wait for a scan: once a parent has ended, its children can no longer be traced to
+//! the command.
 
 use std::collections::HashSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -52,8 +53,8 @@ impl Stopped {
     }
 }
 
-/// Runs `work` beside a timer thread. Unless `work` has returned by then, the thread calls `request_scan` at `scan_at`, and
-/// stops the command at `deadline`.
+/// Runs `work` beside a timer thread. Unless `work` has returned by then, the thread calls `request_scan` at
+/// `scan_at`, and stops the command at `deadline`.
 pub(crate) fn with_stop_timer(
     deadline: Instant,
     strays: &Strays,
@@ -79,7 +80,8 @@ pub(crate) fn with_stop_timer(
     });
 }
 
-/// The most scans of one [`Stopped::stop_all`]. A process that the watchdog may not stop can start new ones for ever.
+/// The most scans of one [`Stopped::stop_all`]. A process that the watchdog may not stop can start new ones
+/// for ever.
 const MAX_SCANS: usize = 20;
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
-//! Finds the command's processes by scans, also those that have strayed: left its process group, or lost their parent.
+//! Finds the command's processes by scans, also those that have strayed: left its process group, or lost
+//! their parent.
 //!
-//! While redsync runs on Linux, all processes of the command are its descendants. After its death, and always on other
-//! systems, init adopts the orphans. A process outside the command's group then counts as the command's if one of these
-//! holds:
+//! While redsync runs on Linux, all processes of the command are its descendants. After its death, and always
+//! on other systems, init adopts the orphans. A process outside the command's group then counts as the
+//! command's if one of these holds:
 //!
 //! - It was a descendant of redsync at an earlier scan.
 //! - It has the lock's token in its environment.
 //! - Its parent counts as the command's.
 //!
-//! A scan misses an orphan that started after the last scan, if its environment is empty (`su -`, `env -i`) or hidden.
+//! A scan misses an orphan that started after the last scan, if its environment is empty (`su -`, `env -i`)
+//! or hidden.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,7 +32,8 @@ pub(crate) fn random_digits(token: &Token) -> RandomDigits {
     *token.as_str().as_bytes().first_chunk().unwrap_or(&NO_TOKEN)
 }
 
-/// What the scans have found out about the command's processes. Threads share it, and none holds its mutex during a scan.
+/// What the scans have found out about the command's processes. Threads share it, and none holds its mutex
+/// during a scan.
 #[derive(Debug)]
 pub(crate) struct Strays {
     redsync: Option<Pid>,
@@ -71,7 +74,8 @@ impl Strays {
         if sys::HAS_SUBREAPERS { self.scan_descendants() } else { self.scan_all() }
     }
 
-    /// Finds the descendants of redsync, of the command and of known processes. On Linux, reads nothing about other processes.
+    /// Finds the descendants of redsync, of the command and of known processes. On Linux, reads nothing about
+    /// other processes.
     pub(crate) fn scan_descendants(&self) -> Vec<Process> {
         let (own, group, known) = (Process::of(getpid()), self.living_group(), self.processes());
         self.record(Process::families(|| {
@@ -144,8 +148,8 @@ impl Strays {
     }
 }
 
-/// True if `process` started after `other`. Linux counts start times in hundredths of a second, other systems in seconds. If
-/// they are equal, the pids decide.
+/// True if `process` started after `other`. Linux counts start times in hundredths of a second, other systems
+/// in seconds. If they are equal, the pids decide.
 fn is_later(process: &Process, other: &Process) -> bool {
     let start = |process: &Process| (process.started, process.pid.as_raw_nonzero());
     start(process) > start(other)

@@ -50,8 +50,8 @@ pub(crate) async fn supervise(
     let mut supervisor = Supervisor { job, held, signals, chores: chores(held, &has_warned) };
 
     let Some(status) = supervisor.while_held(child.ended()).await else {
-        // The command may have ended by itself while redsync stalled. Death by SIGKILL does not count, because
-        // the watchdog may have sent it.
+        // The command may have ended by itself while redsync stalled. Death by SIGKILL does not count,
+        // because the watchdog may have sent it.
         return match child.status().filter(|status| status.signal() != Some(Signal::KILL.as_raw())) {
             Some(status) => {
                 supervisor.job.ended(status);

@@ -1,4 +1,5 @@
-//! Ends the command before its lock expires: SIGTERM first, then SIGKILL at the deadline, repeated until no process is left.
+//! Ends the command before its lock expires: SIGTERM first, then SIGKILL at the deadline, repeated until no
+//! process is left.
 //!
 //! redsync cannot end some commands: one that runs as another user, or one that waits for a disk. It warns
 //! when the lock is lost, waits for [`LOSS_TIMEOUT`], and finally reports the state of the command.
@@ -22,8 +23,8 @@ use crate::report::Failure;
 
 /// Ends the command and all processes that it started, if possible before the lock expires.
 ///
-/// Returns at most [`LOSS_TIMEOUT`] after the last lock is lost. If a late renewal succeeds, this keeps waiting for
-/// processes that redsync may not signal, because the lock must not be released while they run.
+/// Returns at most [`LOSS_TIMEOUT`] after the last lock is lost. If a late renewal succeeds, this keeps
+/// waiting for processes that redsync may not signal, because the lock must not be released while they run.
 pub(crate) async fn terminate(
     mut child: Child,
     job: &mut Job,
@@ -34,7 +35,8 @@ pub(crate) async fn terminate(
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
     job.begin_termination();
-    // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would keep the lock.
+    // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would keep the
+    // lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
     match deadline {
         Some(deadline) => held.watchdog.send_deadline(deadline),
@@ -48,7 +50,8 @@ pub(crate) async fn terminate(
     }
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
-        // The time-out starts only when all locks are lost: a lock that is still held keeps other clients out.
+        // The time-out starts only when all locks are lost: a lock that is still held keeps other clients
+        // out.
         for guard in guards {
             guard.lost().await;
         }
@@ -230,7 +233,8 @@ const TERM_GRACE: Duration = Duration::from_millis(20);
 /// The longest interval between repeated SIGKILLs.
 const MAX_KILL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long redsync waits, after the loss, for a command that it cannot end. The manual page states this value.
+/// How long redsync waits, after the loss, for a command that it cannot end. The manual page states this
+/// value.
 ///
 /// Another client may hold the lock by then, so waiting protects nothing. It only lets the last line report
 /// how long a command ran without the lock.

@@ -2,11 +2,12 @@
 //!
 //! su(1), setsid(1), a shell with job control and an inner redsync start processes outside the command's
 //! group. On Linux, redsync becomes a subreaper before the command starts: a process that loses its parent
-//! becomes a child of redsync. So all these processes are descendants of redsync. Without /proc, it only knows
-//! the group.
+//! becomes a child of redsync. So all these processes are descendants of redsync. Without /proc, it only
+//! knows the group.
 //!
-//! Other systems have no subreapers. There, redsync scans all processes as the watchdog does (`strays`). A thread also scans
-//! the command's descendants periodically, so that they are known before they lose their parents.
+//! Other systems have no subreapers. There, redsync scans all processes as the watchdog does (`strays`). A
+//! thread also scans the command's descendants periodically, so that they are known before they lose their
+//! parents.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -36,15 +37,16 @@ pub(crate) struct Tree {
 /// How redsync finds the command's processes.
 #[derive(Clone, Debug)]
 pub(crate) enum Search {
-    /// Among the descendants of its own children. `others` are children that do not belong to the command: the watchdog, and
-    /// those of a program that became redsync by exec(2).
+    /// Among the descendants of its own children. `others` are children that do not belong to the command:
+    /// the watchdog, and those of a program that became redsync by exec(2).
     Children { others: Vec<Identity> },
     /// Among all processes, because init adopts the orphans.
     Everywhere(Arc<Strays>),
 }
 
 impl Search {
-    /// Makes redsync a subreaper if it can. Call this before the command starts, which has `token` in its environment.
+    /// Makes redsync a subreaper if it can. Call this before the command starts, which has `token` in its
+    /// environment.
     pub(crate) fn before_command(token: RandomDigits) -> Self {
         match sys::become_subreaper() {
             true => {
@@ -109,9 +111,11 @@ impl Tree {
         found.iter().map(Process::identity).collect()
     }
 
-    /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside the group.
+    /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside
+    /// the group.
     pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
-        // Scans first, because processes that start after the signal are part of the clean-up, and must not get it.
+        // Scans first, because processes that start after the signal are part of the clean-up, and must not
+        // get it.
         let all: Vec<Process> = self.processes().collect();
         let outside = self.outside_among(&all);
         self.group.send_with(&self.recipients(all), signal);
@@ -127,8 +131,8 @@ impl Tree {
         self.outside_among(&without_forwarded(all, name_of(getpid()).as_deref()))
     }
 
-    /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier scan found outside the
-    /// group.
+    /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier scan found
+    /// outside the group.
     pub(crate) fn kill(&self, known: &[Identity]) {
         self.group.kill_with(&[known, &self.outside()].concat());
     }
@@ -139,8 +143,8 @@ impl Tree {
     pub(crate) fn is_gone(&self) -> bool {
         let (is_none_found, may_be_zombies) = match &self.search {
             Search::Children { others } => (self.roots(others).iter().all(Process::is_zombie), true),
-            // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must also report the group as
-            // empty.
+            // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must also
+            // report the group as empty.
             Search::Everywhere(strays) => (
                 strays.are_gone() && strays.scan_all().is_empty(),
                 self.group.is_forbidden() || self.group.is_replaced(),
@@ -214,8 +218,8 @@ impl Tree {
         children
     }
 
-    /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its members, returns its leader
-    /// instead.
+    /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its members,
+    /// returns its leader instead.
     fn or_leader(&self, pids: Vec<Pid>, is_match: bool) -> Vec<Pid> {
         if pids.is_empty() && is_match && !sys::shows_all_processes() {
             vec![self.group.leader]

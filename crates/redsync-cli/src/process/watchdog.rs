@@ -1,14 +1,16 @@
-//! The watchdog: a second process that ends the command if redsync stalls or dies. No process of the command runs after the
-//! deadline, which is shortly before the lock expires.
+//! The watchdog: a second process that ends the command if redsync stalls or dies. No process of the command
+//! runs after the deadline, which is shortly before the lock expires.
 //!
-//! `run` starts this program a second time, before the command. The watchdog reads from a pipe. redsync writes the lock's token and
-//! the first deadline, then the command's group, and a new deadline after each renewal.
+//! `run` starts this program a second time, before the command. The watchdog reads from a pipe. redsync
+//! writes the lock's token and the first deadline, then the command's group, and a new deadline after each
+//! renewal.
 //!
-//! If a deadline passes, redsync is stopped or has stalled. The watchdog then stops the command's processes (`stop_timer`).
-//! It continues them if a later deadline arrives, and kills them one expiry later, when none can arrive any more.
+//! If a deadline passes, redsync is stopped or has stalled. The watchdog then stops the command's processes
+//! (`stop_timer`). It continues them if a later deadline arrives, and kills them one expiry later, when none
+//! can arrive any more.
 //!
-//! If redsync dies, the kernel closes the pipe. On Linux, it also sends SIGTERM to the command itself (`child`). The
-//! watchdog sends SIGTERM to the other processes (`strays`), and SIGKILL at the deadline.
+//! If redsync dies, the kernel closes the pipe. On Linux, it also sends SIGTERM to the command itself
+//! (`child`). The watchdog sends SIGTERM to the other processes (`strays`), and SIGKILL at the deadline.
 
 use std::cell::Cell;
 use std::env;
@@ -49,7 +51,8 @@ pub(crate) struct Watchdog {
     /// True if a command may have started.
     expects_command: Cell<bool>,
     last_deadline: Cell<Option<Instant>>,
-    /// True if a deadline passed before the next one was sent, until [`take_missed_deadline`](Self::take_missed_deadline).
+    /// True if a deadline passed before the next one was sent, until
+    /// [`take_missed_deadline`](Self::take_missed_deadline).
     has_missed_deadline: Cell<bool>,
     /// The same, but never reset.
     has_ever_missed_deadline: Cell<bool>,
@@ -109,8 +112,9 @@ impl Watchdog {
         Ok(watchdog)
     }
 
-    /// Sends the lock's token. Call this before the command starts: if redsync dies before [`watch`](Self::watch), the
-    /// watchdog finds the command by its token. Returns false if the watchdog has ended.
+    /// Sends the lock's token. Call this before the command starts: if redsync dies before
+    /// [`watch`](Self::watch), the watchdog finds the command by its token. Returns false if the watchdog has
+    /// ended.
     pub(crate) fn expect(&self, token: &Token) -> bool {
         self.expects_command.set(true);
         self.write_bytes(&random_digits(token))
@@ -134,8 +138,8 @@ impl Watchdog {
         }
     }
 
-    /// Reports that the command has received SIGTERM. If redsync dies after this, the watchdog sends no second one, which
-    /// could abort a clean-up.
+    /// Reports that the command has received SIGTERM. If redsync dies after this, the watchdog sends no
+    /// second one, which could abort a clean-up.
     pub(crate) fn send_terminated(&self) {
         self.write(TERMINATED);
     }
@@ -151,8 +155,8 @@ impl Watchdog {
         self.process.is_some() && (has_passed || self.has_missed_deadline.get())
     }
 
-    /// Completes if [`is_overdue`](Self::is_overdue). It registers no waker: after a stall, the caller's timers are due and
-    /// poll it.
+    /// Completes if [`is_overdue`](Self::is_overdue). It registers no waker: after a stall, the caller's
+    /// timers are due and poll it.
     pub(crate) async fn overdue(&self) {
         poll_fn(|_| if self.is_overdue() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
@@ -162,15 +166,16 @@ impl Watchdog {
         self.has_missed_deadline.take()
     }
 
-    /// Ends the watchdog without harm to the command. The `reaper` waits for its exit, so the release is not delayed.
+    /// Ends the watchdog without harm to the command. The `reaper` waits for its exit, so the release is not
+    /// delayed.
     pub(crate) fn dismiss(mut self, reaper: &Reaper) {
         if let Some(killed) = self.kill() {
             reaper.reap_before_exit(killed);
         }
     }
 
-    /// Kills the watchdog, because after a short command it is still starting up, and would be slow to exit. Returns `None`
-    /// if it has ended already.
+    /// Kills the watchdog, because after a short command it is still starting up, and would be slow to exit.
+    /// Returns `None` if it has ended already.
     fn kill(&mut self) -> Option<Pid> {
         let may_have_stopped = self.has_ever_missed_deadline.get() || self.is_overdue();
         let mut process = self.process.take()?;
@@ -207,8 +212,8 @@ impl Drop for Watchdog {
     }
 }
 
-/// The argument that makes this program a watchdog. It is not a subcommand, so the help, the completions and the suggestions do
-/// not show it.
+/// The argument that makes this program a watchdog. It is not a subcommand, so the help, the completions and
+/// the suggestions do not show it.
 const ARGUMENT: &str = "__watch";
 
 /// Special words on the pipe, in place of a deadline.
@@ -276,8 +281,8 @@ fn watch() -> Option<()> {
                     };
                     terminate(command, &strays, program.as_deref(), clean_up, deadline);
                 }
-                // redsync died before it sent the command's pid. The kernel has usually sent SIGTERM to the command, unless
-                // redsync died before the command had requested the parent-death signal.
+                // redsync died before it sent the command's pid. The kernel has usually sent SIGTERM to the
+                // command, unless redsync died before the command had requested the parent-death signal.
                 None => sleep(deadline.saturating_since(died).min(GRACE)),
             }
         });
@@ -297,7 +302,8 @@ fn group_of(word: u64) -> Option<Group> {
     Some(Group::of(leader))
 }
 
-/// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync dismissed the watchdog.
+/// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync dismissed
+/// the watchdog.
 fn enforce_deadlines(
     pipe: &mut File,
     mut deadline: Instant,
@@ -349,7 +355,8 @@ fn enforce_deadlines(
         } else if SystemClock.now() < next || is_killed {
             // Nothing is due yet.
         } else if stopped.is_some() {
-            // Stopped processes keep their connections and files, and any SIGCONT would let them run without the lock.
+            // Stopped processes keep their connections and files, and any SIGCONT would let them run without
+            // the lock.
             send_sigkill(strays, &strays.scan());
             is_killed = true;
         } else if next == deadline {
@@ -361,7 +368,8 @@ fn enforce_deadlines(
     }
 }
 
-/// The time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all processes without another scan.
+/// The time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all processes without
+/// another scan.
 fn last_scan(deadline: Instant, expiry: Duration) -> Instant {
     deadline - (expiry / 4).min(Duration::from_secs(2))
 }
@@ -399,8 +407,8 @@ fn handles_sigterm(command: Group) -> bool {
 
 /// Sends SIGTERM, and waits until all processes have ended or the deadline has come.
 ///
-/// Some processes have had SIGTERM already: the command from Linux, or all of them from redsync. A process that started
-/// after `clean_up` may belong to a signal handler's clean-up, and gets none.
+/// Some processes have had SIGTERM already: the command from Linux, or all of them from redsync. A process
+/// that started after `clean_up` may belong to a signal handler's clean-up, and gets none.
 fn terminate(
     command: Group,
     strays: &Strays,
@@ -414,7 +422,8 @@ fn terminate(
     }
     let mut found = strays.scan_all();
     let recipients = without_forwarded(found.clone(), program);
-    // Linux cancels the parent-death signal if a process changes its credentials. Other systems have no such signal.
+    // Linux cancels the parent-death signal if a process changes its credentials. Other systems have no such
+    // signal.
     if sys::has_other_credentials(command.leader) || (!sys::SIGNALS_AT_DEATH && clean_up.is_none()) {
         strays.send(&recipients, Signal::TERM);
     } else {
@@ -452,7 +461,8 @@ fn kill(strays: &Strays) {
     }
 }
 
-/// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the permission to kill them.
+/// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the permission
+/// to kill them.
 fn send_sigkill(strays: &Strays, processes: &[Process]) {
     strays.send(&[], Signal::KILL);
     // Also by pid, because a process may have left the group since the scan.
@@ -469,8 +479,8 @@ const FIRST_SCAN: Duration = Duration::from_millis(50);
 /// The longest time-out for poll(2), whose clock stands still while the machine is suspended.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// How many times the watchdog sends SIGKILL. A repetition finds processes that started during the last scan. Processes that
-/// wait for a disk, or that the watchdog may not signal, survive all of them.
+/// How many times the watchdog sends SIGKILL. A repetition finds processes that started during the last scan.
+/// Processes that wait for a disk, or that the watchdog may not signal, survive all of them.
 const KILLS: usize = 20;
 
 /// The time until SIGKILL, at most, for a command whose pid redsync did not send before it died.

@@ -20,7 +20,8 @@ pub(crate) enum FenceState {
 }
 
 impl FenceState {
-    /// Only the counters of nodes where the holder has a lease count. Failed attempts may have raised the others.
+    /// Only the counters of nodes where the holder has a lease count. Failed attempts may have raised the
+    /// others.
     pub(crate) fn of(inspection: &Inspection) -> Self {
         let Some(holder) = inspection.holder() else { return Self::Nothing };
         let has_counter = |report: &NodeReport| {

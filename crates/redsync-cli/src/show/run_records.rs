@@ -60,9 +60,11 @@ impl ScheduledRun {
     }
 }
 
-/// Returns a line about the last run of the job `name`, for each period that it is used with. Each line begins with a line break.
+/// Returns a line about the last run of the job `name`, for each period that it is used with. Each line
+/// begins with a line break.
 ///
-/// The period is only in the records' names, so this scans the keys. It returns nothing if the scan fails or times out.
+/// The period is only in the records' names, so this scans the keys. It returns nothing if the scan fails or
+/// times out.
 pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
     let escaped = |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\').then_some('\\').into_iter().chain([c]);
     let Ok(search) =

@@ -38,8 +38,8 @@ impl Slots {
         self.holders.iter().all(Option::is_some)
     }
 
-    /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the semaphore's own name, which the
-    /// first waiter holds.
+    /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the semaphore's own
+    /// name, which the first waiter holds.
     pub(crate) fn in_text(&self, name: &str, entry_lock: &Inspection) -> String {
         let (taken, all) = (self.holders.iter().flatten().count(), self.holders.len());
         let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
@@ -69,14 +69,15 @@ impl Slots {
     }
 }
 
-/// Returns the holder of the lock `name` if a slot is free. It probably runs without `--slots`, because a waiter of the
-/// semaphore would have taken that slot.
+/// Returns the holder of the lock `name` if a slot is free. It probably runs without `--slots`, because a
+/// waiter of the semaphore would have taken that slot.
 pub(crate) async fn plain_holder(fleet: &Fleet, name: &str) -> Option<Holder> {
     let holder = fleet.redsync.inspect(name).await.ok()?.holder()?;
     (!Slots::of(fleet, name).await?.are_all_taken()).then_some(holder)
 }
 
-/// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name` belongs to a waiter.
+/// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name` belongs to
+/// a waiter.
 pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Failure> {
     let Ok(name) = LockName::new(name) else { return Ok(()) };
     let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else { return Ok(()) };

@@ -1,8 +1,9 @@
 //! The nodes that a command inherits from the `run` that it works under.
 //!
-//! `run --node URL` sets REDSYNC_NODES for its command, and `run --machine` sets REDSYNC_MACHINE, unless the user has set
-//! one of them. REDSYNC_INHERITED records which variable redsync set, so that the user's own choice can override it. It also
-//! carries `--restart-guard` and `--max-expiry`, which apply only to these nodes.
+//! `run --node URL` sets REDSYNC_NODES for its command, and `run --machine` sets REDSYNC_MACHINE, unless the
+//! user has set one of them. REDSYNC_INHERITED records which variable redsync set, so that the user's own
+//! choice can override it. It also carries `--restart-guard` and `--max-expiry`, which apply only to these
+//! nodes.
 
 use std::env;
 use std::time::Duration;

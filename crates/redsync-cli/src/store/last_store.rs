@@ -1,7 +1,8 @@
 //! Remembers in which store and with which prefix this user last took each lock, to notice a command that has
 //! lost its REDSYNC_NODES or REDSYNC_PREFIX.
 //!
-//! A file beside the user's store is a small hash table from lock names to origins. It contains no name and no address.
+//! A file beside the user's store is a small hash table from lock names to origins. It contains no name and
+//! no address.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -12,8 +13,8 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::nodes::Fleet;
 use crate::store::origin::hash;
 
-/// Records that this user takes the locks `names` here. If the user did not name the nodes, or no prefix, warns
-/// of each lock that was last taken elsewhere.
+/// Records that this user takes the locks `names` here. If the user did not name the nodes, or no prefix,
+/// warns of each lock that was last taken elsewhere.
 pub(crate) fn remember(
     names: &[&str],
     fleet: &Fleet,
@@ -50,8 +51,8 @@ pub(crate) fn remember(
     }
 }
 
-/// Records the `place` of `name`. Returns true if it has changed and the user did not name it. That happens only
-/// once for each name, because two scripts may use it in two places every minute.
+/// Records the `place` of `name`. Returns true if it has changed and the user did not name it. That happens
+/// only once for each name, because two scripts may use it in two places every minute.
 fn has_moved(name: &str, place: u16, is_named: bool, directory: &Path) -> bool {
     let hash = hash(name);
     let offset = u64::from(hash % ENTRIES) * 4;

@@ -1,5 +1,5 @@
-//! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a byte order mark, or the
-//! variable's name in front.
+//! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a byte order
+//! mark, or the variable's name in front.
 
 /// The environment variable that names the nodes.
 pub(crate) const NODES: &str = "REDSYNC_NODES";
@@ -9,8 +9,8 @@ pub(crate) const MACHINE: &str = "REDSYNC_MACHINE";
 
 /// Returns the addresses in `text`. The error says what is wrong, and quotes nothing.
 ///
-/// Commas, semicolons, blanks and newlines separate them, but only before a URL with a scheme: one URL may list several hosts,
-/// and a connection string its options.
+/// Commas, semicolons, blanks and newlines separate them, but only before a URL with a scheme: one URL may
+/// list several hosts, and a connection string its options.
 pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str> {
     let mut addresses = Vec::new();
     // The quotes that have begun, and not ended.

@@ -1,5 +1,5 @@
-//! Chooses the nodes and opens them as a [`Fleet`]. They come from the command line, else from the environment, else from
-//! the file of nodes. Without any of these, redsync uses a store on this machine.
+//! Chooses the nodes and opens them as a [`Fleet`]. They come from the command line, else from the
+//! environment, else from the file of nodes. Without any of these, redsync uses a store on this machine.
 
 use std::env;
 use std::fmt;
@@ -62,7 +62,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Adds the file's path and the line to a failure about an address, because the user may not know of the file.
+    /// Adds the file's path and the line to a failure about an address, because the user may not know of the
+    /// file.
     pub(crate) fn locate(&self, failure: Failure) -> Failure {
         match self {
             Self::File(file) => {
@@ -128,8 +129,8 @@ pub(crate) async fn open(
     Ok(Fleet { prefix, ..open_store(store, node, builder)? })
 }
 
-/// Notes which processes the store's locks exclude, unless that `is_reported` already: at the first use, or always with
-/// `--verbose`. Warns about a network file system.
+/// Notes which processes the store's locks exclude, unless that `is_reported` already: at the first use, or
+/// always with `--verbose`. Warns about a network file system.
 fn report_scope(store: &LocalStore, is_reported: bool, report: &Report) {
     let is_due = report.verbose || !report.quiet && store.is_first_use();
     if is_due && !is_reported {
@@ -156,7 +157,8 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<F
     })
 }
 
-/// Returns this user's store if it granted `lease`, and the current nodes are only inherited from an enclosing `run`.
+/// Returns this user's store if it granted `lease`, and the current nodes are only inherited from an
+/// enclosing `run`.
 pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Fleet> {
     Inherited::by(given)?;
     let origin = Origin::in_token(lease.token().as_str())?;
@@ -217,7 +219,8 @@ impl Fleet {
         // Keeps the fence counter at least as long as the lock, even for an expiry of months.
         let retention = Proposal::DEFAULT_RETENTION.max(expiry);
         let options = LockOptions::new().expiry(expiry).fence_retention(retention);
-        // A longer time-out for a file: a slow reply means a busy machine, and no other node could vote instead.
+        // A longer time-out for a file: a slow reply means a busy machine, and no other node could vote
+        // instead.
         if self.is_local { options.timeout_factor(LOCAL_TIMEOUT_FACTOR) } else { options }
     }
 
@@ -303,7 +306,8 @@ impl Fleet {
         self.redsync.has_restart_guard().then_some(expiry)
     }
 
-    /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so this sends no request.
+    /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so this sends
+    /// no request.
     pub(crate) async fn report_health_warnings(&self, report: &Report) {
         let Ok((warnings, are_all)) = self.redsync.health().await else { return };
         let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
@@ -316,10 +320,11 @@ impl Fleet {
         self.urls.iter().any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
     }
 
-    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stays` is how long they would otherwise
-    /// be out of date.
+    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stays` is how long they
+    /// would otherwise be out of date.
     ///
-    /// A slow node cannot be distinguished from a hung one, so the time-out for its connection is a share of `stays`.
+    /// A slow node cannot be distinguished from a hung one, so the time-out for its connection is a share of
+    /// `stays`.
     pub(crate) async fn wait_for_slow_nodes(&self, name: &str, stays: Duration) {
         // This sends no request, and completes when each node has connected or failed, or after a second.
         let connected = self.redsync.health_warnings();
@@ -329,8 +334,8 @@ impl Fleet {
         let began = Instant::now();
         let Ok(inspection) = self.redsync.inspect(name).await else { return };
         if !inspection.nodes().iter().any(|node| matches!(node.answer, Err(NodeError::Timeout { .. }))) {
-            // The change may need further round trips, such as one to load its script. None takes longer than this
-            // inspection.
+            // The change may need further round trips, such as one to load its script. None takes longer than
+            // this inspection.
             self.redsync.drain(began.elapsed() * 3).await;
         }
     }
@@ -353,8 +358,8 @@ impl Fleet {
         }
     }
 
-    /// How long pending releases may delay the exit: as long as the nodes took to reply at the start. Every release has been
-    /// sent by then, except to nodes without a connection. Leases that remain expire.
+    /// How long pending releases may delay the exit: as long as the nodes took to reply at the start. Every
+    /// release has been sent by then, except to nodes without a connection. Leases that remain expire.
     pub(crate) fn drain_limit(&self) -> Duration {
         const LEAST: Duration = Duration::from_millis(25);
         const MOST: Duration = Duration::from_millis(500);
@@ -373,7 +378,8 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     )))
 }
 
-/// The command line overrides the environment, and the environment the file. Contradictory variables are an error.
+/// The command line overrides the environment, and the environment the file. Contradictory variables are an
+/// error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
         Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
@@ -429,7 +435,8 @@ pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)>
 }
 
 fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
-    // The command reads the file itself, so no password enters its environment. It may change its directory first.
+    // The command reads the file itself, so no password enters its environment. It may change its directory
+    // first.
     if let Some(file) = NodesFile::find() {
         let absolute = path::absolute(&file.path).ok().filter(|absolute| *absolute != file.path);
         let absolute = absolute.and_then(|path| path.into_os_string().into_string().ok());

@@ -1,7 +1,7 @@
 //! The file that names the nodes of a machine, for commands that have no environment, as under cron.
 //!
-//! Only the absence of the default file leads to the local store. Any other fault is an error, because a local lock would not exclude
-//! other machines.
+//! Only the absence of the default file leads to the local store. Any other fault is an error, because a
+//! local lock would not exclude other machines.
 
 use std::env;
 use std::fs::{self, File};
@@ -47,7 +47,8 @@ impl NodesFile {
         }
     }
 
-    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults do not matter.
+    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults do not
+    /// matter.
     pub(crate) fn naming(urls: &[String]) -> Option<Self> {
         let origin = |urls: &[String]| Origin::of(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>());
         let mut file = Self::find().filter(|file| file.path.is_file())?;
@@ -114,7 +115,8 @@ fn has_password_parameter(url: &str) -> bool {
     ["password=", "pass=", "auth="].iter().any(|name| url.to_ascii_lowercase().contains(name))
 }
 
-/// True unless the file is certainly absent. A link without a target counts, and so does a directory that this user cannot search.
+/// True unless the file is certainly absent. A link without a target counts, and so does a directory that
+/// this user cannot search.
 fn may_exist(path: &Path) -> bool {
     match fs::symlink_metadata(path).map_err(|error| error.kind()) {
         Err(ErrorKind::NotFound) => {

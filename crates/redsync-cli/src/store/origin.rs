@@ -1,7 +1,8 @@
 //! The origin of a lease: a tag in its token that identifies the nodes that granted it.
 //!
-//! The tag only serves to explain why a lease is not found; no decision depends on it. It is a 16-bit hash of the addresses.
-//! It replaces the token's last four random bytes, because earlier versions could not parse a lease with another field.
+//! The tag only serves to explain why a lease is not found; no decision depends on it. It is a 16-bit hash of
+//! the addresses. It replaces the token's last four random bytes, because earlier versions could not parse a
+//! lease with another field.
 
 use std::fmt;
 
@@ -32,8 +33,8 @@ impl Origin {
         }
     }
 
-    /// The origin in a token. `None` for a token without a tag, as from the library or from an earlier version. One in
-    /// 65,536 of these seems to have one by chance.
+    /// The origin in a token. `None` for a token without a tag, as from the library or from an earlier
+    /// version. One in 65,536 of these seems to have one by chance.
     pub(crate) fn in_token(token: &str) -> Option<Self> {
         let tag = u32::from_str_radix(token.get(TAG..END)?, 16).ok()?;
         let twice = tag ^ hash(token.get(..TAG)?);
@@ -74,7 +75,8 @@ pub(crate) fn hash(text: &str) -> u32 {
 const TAG: usize = 32;
 const END: usize = 40;
 
-/// Multiplying by this repeats a 16-bit number in both halves of 32 bits. Equal halves distinguish a tag from random digits.
+/// Multiplying by this repeats a 16-bit number in both halves of 32 bits. Equal halves distinguish a tag from
+/// random digits.
 const TWICE: u32 = 0x1_0001;
 
 #[cfg(test)]

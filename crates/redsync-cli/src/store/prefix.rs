@@ -1,7 +1,7 @@
 //! The prefix of all keys: from `--prefix`, else from REDSYNC_PREFIX.
 //!
-//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user has set stays as it is. A second
-//! variable with the same value shows that redsync set the first.
+//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user has set
+//! stays as it is. A second variable with the same value shows that redsync set the first.
 
 use std::env;
 

@@ -1,8 +1,9 @@
-//! Warnings about lasting risks, such as a server's setting. With `--quiet`, each is printed only the first time, and again
-//! when it changes.
+//! Warnings about lasting risks, such as a server's setting. With `--quiet`, each is printed only the first
+//! time, and again when it changes.
 //!
-//! cron mails all output, and people ignore a warning that comes every minute. For each subject with a risk, a file beside
-//! the user's store has the hashes of the warnings printed. If redsync cannot write there, it warns each time.
+//! cron mails all output, and people ignore a warning that comes every minute. For each subject with a risk,
+//! a file beside the user's store has the hashes of the warnings printed. If redsync cannot write there, it
+//! warns each time.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -17,7 +18,8 @@ pub(crate) fn report(kind: &str, subject: &str, risks: &[String], report: &Repor
     report_known(kind, subject, risks, true, report);
 }
 
-/// As [`report()`]. If `are_all` is false, as while a node is down, a recorded risk that is not in `risks` stays recorded.
+/// As [`report()`]. If `are_all` is false, as while a node is down, a recorded risk that is not in `risks`
+/// stays recorded.
 pub(crate) fn report_known(kind: &str, subject: &str, risks: &[String], are_all: bool, report: &Report) {
     let reported = if report.quiet { record(&format!("{kind} {subject}"), risks, are_all) } else { None };
     let is_new = |risk: &&String| reported.as_ref().is_none_or(|reported| !reported.contains(&line_of(risk)));

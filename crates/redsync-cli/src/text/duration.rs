@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::text::lease_text::bare;
 
-/// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is ambiguous. Blanks, capital letters and the
-/// wide characters of East Asian keyboards are accepted.
+/// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is ambiguous.
+/// Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     match parse_or_zero(text)? {
         Duration::ZERO => Err("zero is not allowed; the minimum is 1ms".into()),

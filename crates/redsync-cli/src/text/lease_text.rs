@@ -1,5 +1,5 @@
-//! Extracts the lease from the line that `lock` prints, also after a shell or an editor has added quotes, wrapped it in
-//! other text, or changed its encoding.
+//! Extracts the lease from the line that `lock` prints, also after a shell or an editor has added quotes,
+//! wrapped it in other text, or changed its encoding.
 
 use std::io::{self, BufRead, Read};
 use std::path::Path;
@@ -59,7 +59,8 @@ fn in_json(text: &str) -> Result<Lease, Failure> {
     }
 }
 
-/// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for the end of stdin.
+/// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for the end of
+/// stdin.
 fn from_stdin() -> Result<String, Failure> {
     let mut stdin = io::stdin().lock().take(MAX_BYTES + 1);
     let mut bytes = Vec::new();

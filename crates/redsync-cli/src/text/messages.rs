@@ -1,4 +1,5 @@
-//! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a line of its own.
+//! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a line of
+//! its own.
 
 /// `message` with only the start of each long word and each long quotation.
 pub(crate) fn shortened(message: &str) -> String {
@@ -9,8 +10,8 @@ pub(crate) fn shortened(message: &str) -> String {
             text.push('"');
         }
     }
-    // The message is still too long if it has unquoted input with blanks. Cuts out the middle, because the remedy is at the
-    // end.
+    // The message is still too long if it has unquoted input with blanks. Cuts out the middle, because the
+    // remedy is at the end.
     match (text.char_indices().nth(MESSAGE), text.char_indices().nth_back(MESSAGE / 4)) {
         (Some(_), Some((end, _))) => {
             format!("{}… {}", text.chars().take(MESSAGE / 2).collect::<String>(), &text[end..])

@@ -7,8 +7,9 @@ use redsync::Lease;
 use crate::report::Report;
 use crate::text::lease_text::bare;
 
-/// `name` in a form that can be pasted into a command: quoted for a shell if stdout is a terminal, and otherwise unchanged.
-/// A name with invisible characters is always quoted, because it could break the line or change the terminal.
+/// `name` in a form that can be pasted into a command: quoted for a shell if stdout is a terminal, and
+/// otherwise unchanged. A name with invisible characters is always quoted, because it could break the line or
+/// change the terminal.
 pub(crate) fn shown(name: &str) -> String {
     if name.chars().any(is_hidden) || io::stdout().is_terminal() { for_shell(name) } else { name.to_owned() }
 }

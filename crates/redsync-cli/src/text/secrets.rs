@@ -4,7 +4,8 @@ use std::env;
 
 use redsync::node::redacted;
 
-/// Hides everything in `text` that may be a password, in whichever argument it stands. Call this before quoting or cutting an argument.
+/// Hides everything in `text` that may be a password, in whichever argument it stands. Call this before
+/// quoting or cutting an argument.
 pub(crate) fn masked(mut text: String) -> String {
     for argument in env::args_os().skip(1) {
         let argument = argument.to_string_lossy();

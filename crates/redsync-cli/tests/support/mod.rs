@@ -158,8 +158,8 @@ impl Machine {
         lease
     }
 
-    /// A limit for a command that must not wait for a hung node, which takes a second or longer. It grows with
-    /// the machine's load.
+    /// A limit for a command that must not wait for a hung node, which takes a second or longer. It grows
+    /// with the machine's load.
     #[track_caller]
     pub(crate) fn less_than_a_time_out(&self) -> Duration {
         Duration::from_millis(900) + 4 * self.redsync(["--version"]).took

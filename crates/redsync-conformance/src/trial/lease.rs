@@ -218,7 +218,8 @@ impl Owner {
 }
 
 impl Lock {
-    /// Returns the lease that readers share, of which the longest was requested with this expiry, no earlier than at `asked`.
+    /// Returns the lease that readers share, of which the longest was requested with this expiry, no earlier
+    /// than at `asked`.
     pub(crate) fn is_read_for(&self, expiry: Duration, asked: Instant) -> Lease {
         Lease { token: Token::READERS.into(), ..self.reader("any").lease(expiry, asked) }
     }

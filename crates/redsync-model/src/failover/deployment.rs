@@ -16,13 +16,14 @@ pub(crate) struct Deployment {
     pub(super) faults: Faults,
     /// For how many ticks the sentinels' word is recent, if there are sentinels.
     pub(super) word: Option<u8>,
-    /// True if a replaced primary goes on granting leases until it becomes a replica, however long that takes. All clients reach the
-    /// sentinels then. Otherwise the sentinels may be silent.
+    /// True if a replaced primary goes on granting leases until it becomes a replica, however long that
+    /// takes. All clients reach the sentinels then. Otherwise the sentinels may be silent.
     pub(super) is_planned: bool,
     /// True if a primary refuses writes while no replica follows it. A new one starts like that.
     pub(super) needs_replicas: bool,
-    /// True if the first client remembers the primary that it leaves. These states are many, so the search begins while this
-    /// client holds the lock, and ends when it has lost it. The second client then asks in one step, because only its grant matters.
+    /// True if the first client remembers the primary that it leaves. These states are many, so the search
+    /// begins while this client holds the lock, and ends when it has lost it. The second client then asks in
+    /// one step, because only its grant matters.
     pub(super) remembers: bool,
     /// True if a connection stays open when its server becomes a replica.
     pub(super) connections_survive: bool,
@@ -54,8 +55,8 @@ impl Deployment {
         self.broken != Some(rule)
     }
 
-    /// The clients treat all markers alike that are at least so old: this is the longest quarantine, plus the time for which the
-    /// oldest request for a grant was on its way.
+    /// The clients treat all markers alike that are at least so old: this is the longest quarantine, plus the
+    /// time for which the oldest request for a grant was on its way.
     pub(super) fn oldest(&self) -> u8 {
         self.ceiling() + self.cut_off + if self.remembers { 0 } else { self.ceiling() - 1 }
     }
@@ -102,7 +103,8 @@ fn base(name: &'static str, words: &'static str) -> Deployment {
     }
 }
 
-/// A deployment whose holder remembers the primary that it leaves. A cut-off primary grants for longer than any lease lasts.
+/// A deployment whose holder remembers the primary that it leaves. A cut-off primary grants for longer than
+/// any lease lasts.
 fn remembering(name: &'static str, words: &'static str) -> Deployment {
     Deployment {
         expiries: vec![2, 1],

@@ -8,8 +8,8 @@ use crate::rules::Rule;
 use crate::time::{quarantine, ticks};
 
 impl Deployment {
-    /// (a) The script that reads the marker of `server`, and writes it if it is missing or names another server. Returns the marker,
-    /// or nothing if the server refuses.
+    /// (a) The script that reads the marker of `server`, and writes it if it is missing or names another
+    /// server. Returns the marker, or nothing if the server refuses.
     pub(super) fn run_script(&self, state: &mut State, client: usize, server: usize) -> Option<Marker> {
         let it = state.servers[server];
         if it.role == Role::Replica && self.keeps(Rule::ReplicasAreRefused) {
@@ -55,7 +55,8 @@ impl Deployment {
         Epoch { age: ticks(marker.age), cut_off: ticks(self.cut_off) }
     }
 
-    /// The client receives the answer to its request. It believes that it holds the lock, or does not count the answer.
+    /// The client receives the answer to its request. It believes that it holds the lock, or does not count
+    /// the answer.
     pub(super) fn hear(&self, state: &mut State, client: usize, are_sentinels_silent: bool) {
         let me = state.clients[client];
         let (Some(connection), Some(request)) = (me.connection, me.request) else { return };
@@ -85,8 +86,8 @@ impl Deployment {
         self.remember(state, client, true);
     }
 
-    /// (f) Asks the sentinels again if their last word is older than a cut-off primary may grant leases. Returns the age of their word,
-    /// or nothing if they name another server.
+    /// (f) Asks the sentinels again if their last word is older than a cut-off primary may grant leases.
+    /// Returns the age of their word, or nothing if they name another server.
     fn ask_sentinels(&self, state: &State, connection: Connection, request: Request) -> Option<u8> {
         let Connection { server, named, .. } = connection;
         let considered = if self.keeps(Rule::SentinelsCountByTheAnswer) {
@@ -127,7 +128,8 @@ impl Deployment {
         quarantine(longest).vote(epoch.uptime(), ticks(sent)).is_ok()
     }
 
-    /// (d) True if no cut-off primary grants leases any more, and none has granted this one to another client.
+    /// (d) True if no cut-off primary grants leases any more, and none has granted this one to another
+    /// client.
     fn extension_counts(&self, marker: Marker, holds: u8) -> bool {
         let epoch = self.epoch_unless_broken(Rule::ExtensionsAwaitCutOffPrimaries, marker);
         epoch.contested().is_none() && (holds > 0 || !self.keeps(Rule::ExtensionsNeedALease))

@@ -34,14 +34,16 @@ pub(super) struct Server {
     pub(super) is_deserted: bool,
     /// True while `CLIENT PAUSE` delays its writes.
     pub(super) is_paused: bool,
-    /// For how many ticks, this one included, the sentinels' last word for it is recent although it was replaced.
+    /// For how many ticks, this one included, the sentinels' last word for it is recent although it was
+    /// replaced.
     pub(super) named: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Role {
     Primary,
-    /// A former primary that does not know of its successor. It accepts writes for so many ticks, this one included.
+    /// A former primary that does not know of its successor. It accepts writes for so many ticks, this one
+    /// included.
     CutOff(u8),
     Replica,
 }

@@ -100,7 +100,8 @@ const SOMETIMES: [(&str, Condition); 6] = [
             .promoted_holder(state)
             .is_some_and(|(age, _)| age >= deployment.ceiling() + deployment.cut_off)
     }),
-    // The present lease does not last as long as a cut-off primary grants, so only the predecessor can have let this one count.
+    // The present lease does not last as long as a cut-off primary grants, so only the predecessor can have
+    // let this one count.
     ("outlasts a takeover", |deployment, state| {
         let Client { connection, holds, predecessor, .. } = state.clients[0];
         let is_young = |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
@@ -283,7 +284,8 @@ impl Deployment {
             Step::CatchUp { replica, with } => {
                 let Server { identity, keys, .. } = state.servers[with];
                 let replica = &mut state.servers[replica];
-                // A holder takes its lease again, so a replica without it is the worst case. That saves many states.
+                // A holder takes its lease again, so a replica without it is the worst case. That saves many
+                // states.
                 let keys = Keys { lease: keys.lease.filter(|_| !self.remembers), ..keys };
                 (replica.identity.history, replica.keys) = (identity.history, keys);
             }

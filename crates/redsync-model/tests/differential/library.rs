@@ -103,8 +103,8 @@ impl Library {
         self.told();
     }
 
-    /// A connection that has not heard of fences lets go of the lock where the others hand it over, the first time that it meets
-    /// one who wants one: so they all hear of them.
+    /// A connection that has not heard of fences lets go of the lock where the others hand it over, the first
+    /// time that it meets one who wants one: so they all hear of them.
     async fn tell_of_fences(&self) {
         for (node, is_new) in self.nodes.iter().zip(&self.are_new) {
             if self.server.is_some() && is_new.swap(false, Ordering::Relaxed) {
@@ -178,8 +178,8 @@ impl Library {
         })
     }
 
-    /// What is seen of a name, after all that was told before has been heard: a store's own thread, and a server's
-    /// connection, do one thing after the other.
+    /// What is seen of a name, after all that was told before has been heard: a store's own thread, and a
+    /// server's connection, do one thing after the other.
     pub(crate) async fn look(&self, name: usize) -> Look {
         let mut looks = Vec::new();
         for node in self.nodes.iter().take(if self.server.is_some() { CLIENTS } else { 1 }) {

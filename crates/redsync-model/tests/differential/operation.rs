@@ -19,8 +19,8 @@ pub(crate) const READ: usize = 0;
 const EXPIRIES: [u64; 3] = [10, 15, 40];
 pub(crate) const RETENTIONS: [u64; 3] = [12, 60, 900];
 
-/// One step of a sequence. What depends on the time is worked out when its turn comes, so that a sequence still means
-/// something when parts of it are left out.
+/// One step of a sequence. What depends on the time is worked out when its turn comes, so that a sequence
+/// still means something when parts of it are left out.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     Acquire {

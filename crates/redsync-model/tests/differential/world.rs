@@ -1,4 +1,5 @@
-//! Nodes of several kinds on one clock, asked the same, one request after the other; and what counts as the same answer.
+//! Nodes of several kinds on one clock, asked the same, one request after the other; and what counts as the
+//! same answer.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -104,7 +105,8 @@ impl World {
     }
 
     async fn step(&mut self, name: usize, request: &Request) -> Result<(), Disagreement> {
-        // A file's node tells of what came after the last it told of: two hand-overs may not fall on one instant.
+        // A file's node tells of what came after the last it told of: two hand-overs may not fall on one
+        // instant.
         if !self.has_moved {
             self.set_clock(self.now() + 1);
         }
@@ -149,8 +151,8 @@ impl World {
                 }
             }
         };
-        // Redis has a key through the whole of the millisecond in which it expires; the others take the moment itself for the
-        // end. In that millisecond they would rightly differ, so nobody is asked in it.
+        // Redis has a key through the whole of the millisecond in which it expires; the others take the
+        // moment itself for the end. In that millisecond they would rightly differ, so nobody is asked in it.
         while self.grain == Grain::Millis && self.sequence.ending.contains(&(then / 1_000)) {
             then += 1_000;
         }
@@ -182,8 +184,9 @@ impl World {
     }
 
     async fn die(&mut self, client: usize) {
-        // A file's node, which alone learns of a death without asking anybody, releases what the dead had in the queue at once. Where
-        // nobody else has the lease, that is a step of its own, which the others do not take.
+        // A file's node, which alone learns of a death without asking anybody, releases what the dead had in
+        // the queue at once. Where nobody else has the lease, that is a step of its own, which the others do
+        // not take.
         let waited_for = self.sequence.places.keys().filter(|(_, token)| client_of(*token) == client);
         for &(name, _) in waited_for {
             // Other nodes keep the place until its deadline, and readers wait behind it.
@@ -281,8 +284,9 @@ impl World {
     /// Takes away what kinds may differ in.
     fn normalise(&self, name: usize, request: &Request, had_lapsed: bool, outcome: &mut Outcome) {
         let Outcome { reply, look, .. } = outcome;
-        // Places that are over: who is skipped is dropped from the queue at some time until then. Redis forgets a line when the
-        // last in it is over, a file's node those whose client is gone, the others when they come upon them.
+        // Places that are over: who is skipped is dropped from the queue at some time until then. Redis
+        // forgets a line when the last in it is over, a file's node those whose client is gone, the others
+        // when they come upon them.
         let whole = look.queue.clone();
         look.queue.retain(|(token, _)| self.is_alive(name, *token));
         if look.waiting == whole.len() as u64 {
@@ -294,7 +298,8 @@ impl World {
             _ => &[],
         };
         if let Reply::Entered { places, .. } = reply {
-            // Positions count them too. They are where the node's own queue has them, and where they are among the living.
+            // Positions count them too. They are where the node's own queue has them, and where they are
+            // among the living.
             for (place, placed) in asked.iter().zip(places) {
                 let Placed::Queued(position) = *placed else { continue };
                 let is_this = |queue: &[(usize, u64)], at: u64| {
@@ -319,7 +324,8 @@ impl World {
             _ => None,
         };
         let mut said = said;
-        // `SET` does not say for how long the holder has it. Where readers have it, others may have joined them since.
+        // `SET` does not say for how long the holder has it. Where readers have it, others may have joined
+        // them since.
         if let (Some(said), Some(shown)) = (&mut said, &look.holder)
             && said.token == shown.token
             && (said.left.is_none() && matches!(request, Request::Acquire(_)) || said.token == READERS)
@@ -384,9 +390,9 @@ impl World {
             Operation::Acquire { wish, .. } => Request::Acquire(claim(wish, By::Named)),
             Operation::Enter { client, places, .. } => {
                 let mut places: Vec<Place> = places.iter().map(|stand| place(stand, By::Named)).collect();
-                // Nobody asks for a place that it has, while it holds the lease by other means. A file's node would take it
-                // for one that was granted, and tell it of nothing any more; the others would tell it if its lease ran out
-                // before its place, and it was handed the next.
+                // Nobody asks for a place that it has, while it holds the lease by other means. A file's node
+                // would take it for one that was granted, and tell it of nothing any more; the others would
+                // tell it if its lease ran out before its place, and it was handed the next.
                 places.retain(|place| {
                     !self.has_lease(name, place.claim.token, holder)
                         || !self.is_alive(name, place.claim.token)

@@ -1,7 +1,9 @@
-//! The state machine of one attempt: from a token's first request until the client holds the lock or gives the token up.
+//! The state machine of one attempt: from a token's first request until the client holds the lock or gives
+//! the token up.
 //!
-//! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next action. The library and the model
-//! checker run the same loop. [`Setbacks`] computes the back-off between the attempts of one waiter.
+//! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next action. The
+//! library and the model checker run the same loop. [`Setbacks`] computes the back-off between the attempts
+//! of one waiter.
 
 use core::time::Duration;
 
@@ -71,8 +73,9 @@ impl Course {
         Self { phase: Phase::Asking, quorum, waits, is_fenced, rounds: 0, silent: 0 }
     }
 
-    /// Returns the client's next action at `now`. `verdict` is that of the last request to all nodes. A waiter that skips the
-    /// request to acquire, and enters the queue directly, passes [`Verdict::OutOfReach`].
+    /// Returns the client's next action at `now`. `verdict` is that of the last request to all nodes. A
+    /// waiter that skips the request to acquire, and enters the queue directly, passes
+    /// [`Verdict::OutOfReach`].
     pub fn step(&mut self, leases: &mut Leases, verdict: Verdict, now: Instant) -> Step {
         let step = match (self.phase, verdict) {
             (Phase::Waiting, _) => match leases.next_move(now) {
@@ -84,7 +87,8 @@ impl Course {
             (Phase::Held | Phase::Ended, _) | (_, Verdict::Open) => Step::Wait,
             (Phase::Asking, Verdict::OutOfReach) if self.waits => Step::Enter,
             (_, Verdict::OutOfReach) => Step::GiveUp(Setback::Refused),
-            // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the client holds the lock.
+            // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the client
+            // holds the lock.
             (_, Verdict::Reached) if leases.standing(now) == Standing::Held => self.agree(leases, now),
             (Phase::Asking, Verdict::Reached) => Step::GiveUp(Setback::Expired),
             (Phase::Agreeing, Verdict::Reached) => Step::GiveUp(Setback::Diverged),
@@ -104,8 +108,8 @@ impl Course {
         };
     }
 
-    /// Records a round of [`Step::Raise`]. With `moves_on`, the next round stops waiting for one more node, and aims at the next
-    /// higher counter.
+    /// Records a round of [`Step::Raise`]. With `moves_on`, the next round stops waiting for one more node,
+    /// and aims at the next higher counter.
     pub fn raised(&mut self, moves_on: bool) {
         self.rounds += 1;
         self.silent += usize::from(moves_on);
@@ -146,8 +150,8 @@ pub struct Setbacks {
 }
 
 impl Setbacks {
-    /// Returns the back-off after attempt number `tries` failed with `setback`. `None` means giving up: the caller's deadline
-    /// `end` has passed, or attempts have been failing for longer than the `expiry`.
+    /// Returns the back-off after attempt number `tries` failed with `setback`. `None` means giving up: the
+    /// caller's deadline `end` has passed, or attempts have been failing for longer than the `expiry`.
     pub fn pause_after(
         &mut self,
         setback: Setback,
@@ -172,8 +176,9 @@ impl Setbacks {
         }
     }
 
-    /// Records that the client has waited in the queue for `time`. More than one expiry, and more than a second, resets the
-    /// back-off. There are at most three resets, so that a caller whose grants always fail still gives up.
+    /// Records that the client has waited in the queue for `time`. More than one expiry, and more than a
+    /// second, resets the back-off. There are at most three resets, so that a caller whose grants always fail
+    /// still gives up.
     pub fn has_waited(&mut self, time: Duration, expiry: Duration) {
         if time > expiry.max(Duration::from_secs(1)) && self.since.is_some() && self.resets < 3 {
             *self = Self { resets: self.resets + 1, ..Self::default() };

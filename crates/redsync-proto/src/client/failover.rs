@@ -31,18 +31,20 @@ pub struct Incarnation<Id> {
 }
 
 impl<Id: PartialEq + Default> Incarnation<Id> {
-    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua` follows this rule.
+    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua` follows this
+    /// rule.
     ///
-    /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may survive a restart.
-    /// Both survive if a primary that was only cut off is elected again. A reset alone is no election.
+    /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may survive a
+    /// restart. Both survive if a primary that was only cut off is elected again. A reset alone is no
+    /// election.
     pub fn continues_in(&self, present: &Self) -> bool {
         let is_unelected = present.elections == Id::default()
             || self.elections == present.elections && self.resets == present.resets;
         self.run == present.run && self.history == present.history && is_unelected
     }
 
-    /// True if a primary was promoted from among the replicas of this one. It has the run id `run`, and had the
-    /// replication id `former_history` until then.
+    /// True if a primary was promoted from among the replicas of this one. It has the run id `run`, and had
+    /// the replication id `former_history` until then.
     pub fn is_succeeded_by(&self, run: &Id, former_history: &Id) -> bool {
         self.run != *run && self.history == *former_history
     }
@@ -81,8 +83,8 @@ impl Epoch {
 
 /// True if an extension counts although there are rivals for another `rivals_for`.
 ///
-/// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for `lease_left`. If
-/// that outlasts all rivals, only the new primary is left afterwards.
+/// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for `lease_left`.
+/// If that outlasts all rivals, only the new primary is left afterwards.
 pub fn outlasts_rivals(lease_left: Duration, rivals_for: Duration) -> bool {
     lease_left > rivals_for
 }
@@ -115,8 +117,8 @@ impl FormerPrimary {
         }
     }
 
-    /// Records another sight, `ago`. It cancels what the client has observed before it: an address may lead to a
-    /// replica for a moment, and a failover may be undone.
+    /// Records another sight, `ago`. It cancels what the client has observed before it: an address may lead
+    /// to a replica for a moment, and a failover may be undone.
     pub fn record_sight(&mut self, ago: Duration) {
         self.unseen = self.unseen.min(ago);
         self.demoted = self.demoted.filter(|demoted| *demoted < ago);
@@ -149,19 +151,20 @@ impl FormerPrimary {
         self.is_deserted |= self.replaced.is_some();
     }
 
-    /// True if it is the only possible rival of its direct successor, whose epoch has the age `successor_age`.
+    /// True if it is the only possible rival of its direct successor, whose epoch has the age
+    /// `successor_age`.
     ///
-    /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one or before that
-    /// epoch. If each such gap is shorter than an expiry, none of its grants has ever counted.
+    /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one or before
+    /// that epoch. If each such gap is shorter than an expiry, none of its grants has ever counted.
     pub fn is_only_rival(&self, successor_age: Duration, expiry: Duration) -> bool {
         self.unseen.saturating_sub(successor_age).max(self.longest_gap) < expiry
     }
 
-    /// Returns for how much longer it may grant a lock whose lease it has just shown as `lease`. `None` if that
-    /// is unknown. If there are sentinels, they send its clients to the successor within `left_within`.
+    /// Returns for how much longer it may grant a lock whose lease it has just shown as `lease`. `None` if
+    /// that is unknown. If there are sentinels, they send its clients to the successor within `left_within`.
     ///
-    /// SAFETY RULE: a replica grants again only after a promotion, in a new epoch. A deserted primary may take
-    /// writes again, so it is harmless only once its clients have left.
+    /// SAFETY RULE: a replica grants again only after a promotion, in a new epoch. A deserted primary may
+    /// take writes again, so it is harmless only once its clients have left.
     pub fn rivals_for(&self, lease: ProbedLease, left_within: Option<Duration>) -> Option<Duration> {
         match lease {
             ProbedLease::Another => None,

@@ -1,7 +1,8 @@
 //! One token's leases on all nodes, as its client knows them.
 //!
-//! The client registers each request before it sends it, and passes in each reply and each pushed grant, in whatever order
-//! they arrive. [`Leases`] then says whether the client holds the lock, and which nodes may still have the token.
+//! The client registers each request before it sends it, and passes in each reply and each pushed grant, in
+//! whatever order they arrive. [`Leases`] then says whether the client holds the lock, and which nodes may
+//! still have the token.
 //!
 //! | file | idea |
 //! |---|---|
@@ -50,8 +51,8 @@ pub enum Standing {
     Held,
     /// The client held the lock, and lost it. Final.
     Lost,
-    /// The client does not hold the lock and has not lost it: it released it, passed it to another process, or has not acquired
-    /// it yet.
+    /// The client does not hold the lock and has not lost it: it released it, passed it to another process,
+    /// or has not acquired it yet.
     Released,
 }
 
@@ -98,8 +99,9 @@ impl Leases {
 
     /// Returns what a waiting client does at `now`.
     ///
-    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. So a client never holds the lock with such
-    /// a token, and never passes it to another process. While a yield is unanswered, the client waits.
+    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. So a client never
+    /// holds the lock with such a token, and never passes it to another process. While a yield is unanswered,
+    /// the client waits.
     pub fn next_move(&mut self, now: Instant) -> NextMove {
         match self.standing(now) {
             _ if self.needs_new_token() => NextMove::ReplaceToken,
@@ -153,8 +155,8 @@ impl Leases {
         self.is_handed_on = true;
     }
 
-    /// The shortest TTL that an unanswered request may still set on a node. A process that adopts the token must not trust its
-    /// leases for longer.
+    /// The shortest TTL that an unanswered request may still set on a node. A process that adopts the token
+    /// must not trust its leases for longer.
     pub fn shortest_pending(&self) -> Option<Duration> {
         self.requests.shortest()
     }
@@ -171,8 +173,8 @@ impl Leases {
 
     /// The counters of the nodes whose leases are valid at `now` and count for a fence.
     ///
-    /// SAFETY RULE (protocol §9): the counter of an expired lease is no vote, because another client may have a fence from that
-    /// node since.
+    /// SAFETY RULE (protocol §9): the counter of an expired lease is no vote, because another client may have
+    /// a fence from that node since.
     pub fn fences(&self, now: Instant) -> impl Iterator<Item = Fence> + Clone {
         let is_valid = move |node: usize| self.ends.end_on(node).is_some_and(|end| now < end);
         let valid = self.nodes.iter().enumerate().filter(move |(node, _)| is_valid(*node));
@@ -189,7 +191,8 @@ impl Leases {
         self.nodes.iter().any(|record| matches!(record.state, NodeState::Requested | NodeState::Queued))
     }
 
-    /// True if some node has granted a lease that does not count toward the majority, for example during its quarantine.
+    /// True if some node has granted a lease that does not count toward the majority, for example during its
+    /// quarantine.
     pub fn has_unconfirmed(&self) -> bool {
         let is_unconfirmed = |(node, record): (usize, &LeaseRecord)| {
             record.state == NodeState::Granted && self.ends.end_on(node).is_none()
@@ -256,11 +259,12 @@ struct LeaseRecord {
     is_vote: bool,
     /// The node's counter when it granted the lease, or when the client last extended it.
     fence: Option<Fence>,
-    /// Set while the lease is unconfirmed: the node granted it when it may have lost leases and its counter in a restart, or by a
-    /// push that needs confirming. Has the first such request, and when the client sent it.
+    /// Set while the lease is unconfirmed: the node granted it when it may have lost leases and its counter
+    /// in a restart, or by a push that needs confirming. Has the first such request, and when the client sent
+    /// it.
     unconfirmed: Option<(RequestNumber, Instant)>,
-    /// The last yield that the node answered, and the newest request at that moment. Grants to other requests up to that one may
-    /// have been yielded, and do not count.
+    /// The last yield that the node answered, and the newest request at that moment. Grants to other requests
+    /// up to that one may have been yielded, and do not count.
     yielded: Option<(RequestNumber, RequestNumber)>,
 }
 

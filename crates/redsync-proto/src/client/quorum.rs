@@ -1,11 +1,12 @@
-//! The majority rule. A tally counts one vote for each node, and has a verdict as soon as the missing votes cannot change it.
+//! The majority rule. A tally counts one vote for each node, and has a verdict as soon as the missing votes
+//! cannot change it.
 
 use crate::InvalidOption;
 
 /// How many of N nodes must agree: a majority, N / 2 + 1.
 ///
-/// Two majorities of the same nodes share at least one node, and that node grants one token at a time: this is
-/// why at most one caller holds. Redlock §"The Redlock algorithm".
+/// Two majorities of the same nodes share at least one node, and that node grants one token at a time: this
+/// is why at most one caller holds. Redlock §"The Redlock algorithm".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quorum {
     nodes: usize,

@@ -1,16 +1,17 @@
 //! Decides who retries when several callers try a free lock at the same moment, without waiting in the queue.
 //!
-//! Such callers can split the votes, so that none has a majority. A single refusal does not show whether it comes from such a
-//! rival, or from a real holder whose other node is down. But a real holder drew its token before this try began. So a caller
-//! gives up at once for earlier tokens, and retries if only later tokens keep it from a majority. The earliest caller always
-//! retries.
+//! Such callers can split the votes, so that none has a majority. A single refusal does not show whether it
+//! comes from such a rival, or from a real holder whose other node is down. But a real holder drew its token
+//! before this try began. So a caller gives up at once for earlier tokens, and retries if only later tokens
+//! keep it from a majority. The earliest caller always retries.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::{Quorum, facts_in};
 
-/// The state of one try that competes with other callers for a free lock: when it began, and its back-off so far.
+/// The state of one try that competes with other callers for a free lock: when it began, and its back-off so
+/// far.
 ///
 /// Nothing here affects who may hold a lock. A wrong wall clock only changes which caller retries.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +42,8 @@ impl Race {
         Self { since: unix_millis, is_reader, round_trip, retries: 0, paused: Duration::ZERO }
     }
 
-    /// Classifies a request that missed the majority. Each refusal is the token that a node named, or `None` if the node failed.
+    /// Classifies a request that missed the majority. Each refusal is the token that a node named, or `None`
+    /// if the node failed.
     pub fn outlook(&self, quorum: Quorum, refusals: &[Option<&str>]) -> Outlook {
         let (mut later, mut closed) = (Vec::new(), 0);
         for refusal in refusals {
@@ -58,11 +60,11 @@ impl Race {
         }
     }
 
-    /// True if this try began no later than the caller of `token`, so that the other may give up for it. Callers of the same
-    /// millisecond all retry.
+    /// True if this try began no later than the caller of `token`, so that the other may give up for it.
+    /// Callers of the same millisecond all retry.
     pub fn precedes(&self, token: &str) -> bool {
-        // A writer cannot see when readers arrived, and always gives up for them. So a reader must also retry against writers
-        // that arrived just before it.
+        // A writer cannot see when readers arrived, and always gives up for them. So a reader must also retry
+        // against writers that arrived just before it.
         let lead = if self.is_reader { READERS_LEAD + self.round_trip } else { Duration::ZERO };
         facts_in(token).is_some_and(|facts| u128::from(facts.since) + lead.as_millis() >= self.since.into())
     }
@@ -72,10 +74,11 @@ impl Race {
         self.retries > 0
     }
 
-    /// The back-off before the next request, or `None` if rivals have had enough time to give up. `random` supplies the jitter.
+    /// The back-off before the next request, or `None` if rivals have had enough time to give up. `random`
+    /// supplies the jitter.
     ///
-    /// The first back-off is up to one round trip, and the limit doubles. The jitter keeps two retrying callers from colliding
-    /// again.
+    /// The first back-off is up to one round trip, and the limit doubles. The jitter keeps two retrying
+    /// callers from colliding again.
     pub fn pause(&mut self, random: u32) -> Option<Duration> {
         let left = (RIVAL_TIMEOUT + self.round_trip * 2).saturating_sub(self.paused);
         if left.is_zero() || self.retries == MAX_RETRIES {
@@ -94,7 +97,8 @@ const RIVAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How much earlier than a reader a writer may have started and still be trying, in addition to a round trip.
 const READERS_LEAD: Duration = Duration::from_millis(50);
 
-/// Ends a try even if round trips take no measurable time, so that the back-offs never add up to the time-out.
+/// Ends a try even if round trips take no measurable time, so that the back-offs never add up to the
+/// time-out.
 const MAX_RETRIES: u32 = 16;
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use crate::InvalidOption;
 
 /// How long a polling caller waits between two tries.
 ///
-/// The default is a random time from 50 to 250 ms, new for each try, so that callers that collided once do not
-/// collide again. Go's redsync: `WithRetryDelay`, `WithRetryDelayFunc`, `DelayFunc`.
+/// The default is a random time from 50 to 250 ms, new for each try, so that callers that collided once do
+/// not collide again. Go's redsync: `WithRetryDelay`, `WithRetryDelayFunc`, `DelayFunc`.
 #[derive(Clone)]
 pub struct RetryDelay(Kind);
 

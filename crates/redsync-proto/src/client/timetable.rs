@@ -1,11 +1,11 @@
 //! Schedules the requests of one client's waiters for one lock (protocol §7).
 //!
-//! The client passes in the time, and the nodes' replies and pushes. The [`Timetable`] returns the queue entries that are due for
-//! renewal, the waiters that must yield, and the next deadline. No safety rule depends on these times: the model checker sends
-//! each request at any moment.
+//! The client passes in the time, and the nodes' replies and pushes. The [`Timetable`] returns the queue
+//! entries that are due for renewal, the waiters that must yield, and the next deadline. No safety rule
+//! depends on these times: the model checker sends each request at any moment.
 //!
-//! The names of methods call a queue entry a `place`. To "ask" a node is to send it `enter`, which renews the entry and also
-//! returns a grant whose push was lost.
+//! The names of methods call a queue entry a `place`. To "ask" a node is to send it `enter`, which renews the
+//! entry and also returns a grant whose push was lost.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -62,8 +62,8 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
-    /// Adds a waiter, with its `ticket` and the instant at which that was `drawn`. The waiter renews its queue entries every
-    /// `refresh`. Returns its first request, which the caller sends itself.
+    /// Adds a waiter, with its `ticket` and the instant at which that was `drawn`. The waiter renews its
+    /// queue entries every `refresh`. Returns its first request, which the caller sends itself.
     pub fn join(
         &mut self,
         waiter: W,
@@ -90,8 +90,8 @@ impl<W: Clone> Timetable<W> {
         asked
     }
 
-    /// Stops scheduling requests for `token`, because its caller has the lock or has given up. The token stays known, so that
-    /// late pushes still find it.
+    /// Stops scheduling requests for `token`, because its caller has the lock or has given up. The token
+    /// stays known, so that late pushes still find it.
     pub fn leave(&mut self, token: &Token, now: Instant) {
         let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
         entry.is_waiting = false;
@@ -121,14 +121,14 @@ impl<W: Clone> Timetable<W> {
         self.entries.values().map(|entry| &entry.waiter)
     }
 
-    /// True if a caller waits, or if a node queued one within [`LINGER`]. The next caller then enters the queue directly, and
-    /// skips the request to acquire.
+    /// True if a caller waits, or if a node queued one within [`LINGER`]. The next caller then enters the
+    /// queue directly, and skips the request to acquire.
     pub fn is_contended(&self, now: Instant) -> bool {
         !self.order.is_empty() || now < self.queued_at + LINGER
     }
 
-    /// Takes the batch of queue entries that are due for renewal on `node`. After a batch, this returns nothing for that node
-    /// until [`reopen`](Self::reopen) is called, so one request is in flight at a time.
+    /// Takes the batch of queue entries that are due for renewal on `node`. After a batch, this returns
+    /// nothing for that node until [`reopen`](Self::reopen) is called, so one request is in flight at a time.
     pub fn due_places(&mut self, node: usize, now: Instant) -> Vec<Asked<W>> {
         if self.nodes[node].poll_at.take_if(|at| *at <= now).is_some() {
             self.freed(node, now);
@@ -164,8 +164,8 @@ impl<W: Clone> Timetable<W> {
         Some(entry.asked(token, now))
     }
 
-    /// The next deadline: when a renewal or a yield is due. `None` if no caller has waited for [`LINGER`], so that the timetable
-    /// can be dropped.
+    /// The next deadline: when a renewal or a yield is due. `None` if no caller has waited for [`LINGER`], so
+    /// that the timetable can be dropped.
     pub fn next_look(&self, now: Instant) -> Option<Instant> {
         if self.order.is_empty() {
             return Some(self.empty_since + LINGER).filter(|end| now < *end);
@@ -177,12 +177,14 @@ impl<W: Clone> Timetable<W> {
         renewals.chain(first(&self.yields)).min().or(Some(now + LINGER))
     }
 
-    /// Records that the request with the last [batch](Self::due_places) for `node` has ended, so that the next may be sent.
+    /// Records that the request with the last [batch](Self::due_places) for `node` has ended, so that the
+    /// next may be sent.
     pub fn reopen(&mut self, node: usize) {
         self.nodes[node].is_in_flight = false;
     }
 
-    /// Schedules the renewal of `token`'s queue entry on `node` for `at`, unless it is scheduled earlier already.
+    /// Schedules the renewal of `token`'s queue entry on `node` for `at`, unless it is scheduled earlier
+    /// already.
     pub fn ask_by(&mut self, token: &Token, node: usize, at: Instant) {
         let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
         let planned = &mut entry.per_node[node].due;
@@ -201,15 +203,16 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
-    /// Records that the client may have missed replies or pushes of `node`. All waiters renew their entries there at once.
+    /// Records that the client may have missed replies or pushes of `node`. All waiters renew their entries
+    /// there at once.
     pub fn interrupted(&mut self, node: usize, now: Instant) {
         let tokens: Vec<Token> = self.order.iter().map(|(_, token)| token.clone()).collect();
         tokens.iter().for_each(|token| self.ask_by(token, node, now));
         self.nodes[node].retry_at = now;
     }
 
-    /// Records the reply of `node` to one waiter's `enter`, and schedules the next renewal. A node that cannot push passes
-    /// `ask_within`, the interval at which the first waiter polls it.
+    /// Records the reply of `node` to one waiter's `enter`, and schedules the next renewal. A node that
+    /// cannot push passes `ask_within`, the interval at which the first waiter polls it.
     pub fn placed(
         &mut self,
         node: usize,
@@ -249,7 +252,8 @@ impl<W: Clone> Timetable<W> {
         (schedule.failures, schedule.retry_at) = (0, now);
     }
 
-    /// Records that a request to `node` has failed. Its waiters retry after a back-off, which doubles with each failure.
+    /// Records that a request to `node` has failed. Its waiters retry after a back-off, which doubles with
+    /// each failure.
     pub fn failed<'a>(&mut self, node: usize, asked: impl Iterator<Item = &'a Asked<W>> + Clone, now: Instant)
     where
         W: 'a,
@@ -262,8 +266,8 @@ impl<W: Clone> Timetable<W> {
         asked.for_each(|asked| self.ask_by(&asked.token, node, at));
     }
 
-    /// Corrects the ticket of `token` for a wrong wall clock. `correct` gets the current ticket and the instant at which it was
-    /// drawn, and may return a new one. That is sent to all nodes at once.
+    /// Corrects the ticket of `token` for a wrong wall clock. `correct` gets the current ticket and the
+    /// instant at which it was drawn, and may return a new one. That is sent to all nodes at once.
     pub fn correct(
         &mut self,
         token: &Token,
@@ -278,8 +282,9 @@ impl<W: Clone> Timetable<W> {
         (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now));
     }
 
-    /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the leases: it then yields after one to
-    /// two windows, unless it reaches a majority first. `None` cancels the yield. Returns the time of a newly scheduled yield.
+    /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the leases: it then
+    /// yields after one to two windows, unless it reaches a majority first. `None` cancels the yield. Returns
+    /// the time of a newly scheduled yield.
     pub fn schedule_yield(
         &mut self,
         token: &Token,
@@ -308,7 +313,8 @@ impl<W: Clone> Timetable<W> {
         self.schedule_yield(token, window, now)
     }
 
-    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the lease again, the next window doubles.
+    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the lease
+    /// again, the next window doubles.
     pub fn yielded(&mut self, token: &Token, in_vain: bool) {
         if let Some(entry) = self.entries.get_mut(token) {
             entry.futile_yields = if in_vain { entry.futile_yields.saturating_add(1) } else { 0 };
@@ -345,7 +351,8 @@ struct NodeSchedule {
     due: BTreeMap<Due, Token>,
     /// The position of this client's first waiter.
     position: u64,
-    /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses another library.
+    /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses another
+    /// library.
     poll_at: Option<Instant>,
     is_in_flight: bool,
     failures: u32,
@@ -361,9 +368,11 @@ struct EntrySchedule {
 }
 
 impl EntrySchedule {
-    /// Takes the renewal that is due at `now`. If the rate limit forbids it, returns the instant from which it is allowed.
+    /// Takes the renewal that is due at `now`. If the rate limit forbids it, returns the instant from which
+    /// it is allowed.
     ///
-    /// Without the limit, a node with a wrong clock or false replies could trigger a new request with every reply.
+    /// Without the limit, a node with a wrong clock or false replies could trigger a new request with every
+    /// reply.
     fn take(&mut self, now: Instant, refresh: Duration) -> Result<(), Instant> {
         self.due = None;
         let every = MIN_RENEWAL_GAP.min(refresh / 4);
@@ -380,7 +389,8 @@ fn take_first(all: &mut BTreeMap<Due, Token>, until: Instant) -> Option<Token> {
     all.first_entry().filter(|first| first.key().0 <= until).map(|first| first.remove())
 }
 
-/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can repeat its schedule.
+/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can repeat its
+/// schedule.
 fn jitter(token: &Token, salt: u64) -> f64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     for byte in token.as_str().bytes().take(16) {
@@ -389,11 +399,12 @@ fn jitter(token: &Token, salt: u64) -> f64 {
     (hash >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-/// How long after the end of a lease or a quarantine a waiter polls, because clocks are not exact to the millisecond.
+/// How long after the end of a lease or a quarantine a waiter polls, because clocks are not exact to the
+/// millisecond.
 pub const CLOCK_MARGIN: Duration = Duration::from_millis(3);
 
-/// How long the client keeps a timetable without waiters. For this long after a caller had to wait, the next caller enters the
-/// queue directly.
+/// How long the client keeps a timetable without waiters. For this long after a caller had to wait, the next
+/// caller enters the queue directly.
 pub const LINGER: Duration = Duration::from_secs(1);
 
 /// How many queue entries one request renews. A script with this many keeps a server busy for a millisecond.
@@ -409,7 +420,8 @@ const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(80);
 const BASE_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The rate limit: the average gap between renewals of one entry is at least this, or `refresh` / 4 if that is less.
+/// The rate limit: the average gap between renewals of one entry is at least this, or `refresh` / 4 if that
+/// is less.
 const MIN_RENEWAL_GAP: Duration = Duration::from_millis(20);
 
 /// How many renewals may exceed the rate limit in one burst.

@@ -1,6 +1,6 @@
-//! How long a client may trust its lock. It keeps a cautious end for its lease on each node, and the lock is valid while a
-//! majority of these ends lies in the future. The allowance for clock drift and the time-out of a request are here too, because
-//! both are shares of the expiry.
+//! How long a client may trust its lock. It keeps a cautious end for its lease on each node, and the lock is
+//! valid while a majority of these ends lies in the future. The allowance for clock drift and the time-out of
+//! a request are here too, because both are shares of the expiry.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -9,7 +9,8 @@ use core::time::Duration;
 
 use crate::{Expiry, Instant, InvalidOption, Quorum};
 
-/// The share of the expiry that is allowed for clocks running at different speeds. Default 0.01, range [0, 1).
+/// The share of the expiry that is allowed for clocks running at different speeds. Default 0.01, range [0,
+/// 1).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct DriftFactor(f64);
 
@@ -18,8 +19,8 @@ impl DriftFactor {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is not in [0, 1): a negative drift would trust a lease beyond its end, and from 1
-    /// on nothing would be left of it.
+    /// [`InvalidOption`] when it is not in [0, 1): a negative drift would trust a lease beyond its end, and
+    /// from 1 on nothing would be left of it.
     pub fn new(factor: f64) -> Result<Self, InvalidOption> {
         if (0.0..1.0).contains(&factor) {
             Ok(Self(factor))
@@ -72,8 +73,8 @@ impl Drift {
 
 /// When each node's lease ends, as far as the client can be certain. `valid_until` follows from that.
 ///
-/// SAFETY RULE (protocol §3): an end is `sent + expiry − drift`. The client reads `sent` *before* it sends the first byte. The node
-/// grants later than that, so its own lease ends later.
+/// SAFETY RULE (protocol §3): an end is `sent + expiry − drift`. The client reads `sent` *before* it sends
+/// the first byte. The node grants later than that, so its own lease ends later.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseEnds {
     quorum: Quorum,
@@ -111,8 +112,8 @@ impl LeaseEnds {
         }
     }
 
-    /// Limits every lease end to `end`. Call this before sending a request that may shorten the leases: nodes may apply it even if
-    /// the client never sees a reply.
+    /// Limits every lease end to `end`. Call this before sending a request that may shorten the leases: nodes
+    /// may apply it even if the client never sees a reply.
     pub fn cap(&mut self, end: Instant) {
         for lease in self.ends.iter_mut().flatten() {
             *lease = (*lease).min(end);
@@ -120,7 +121,8 @@ impl LeaseEnds {
         self.valid_until = self.valid_until.map(|until| until.min(end));
     }
 
-    /// SAFETY RULE (protocol §3): the M-th largest lease end. Until then, and no longer, a majority of the leases is valid.
+    /// SAFETY RULE (protocol §3): the M-th largest lease end. Until then, and no longer, a majority of the
+    /// leases is valid.
     ///
     /// `None` if fewer than M nodes have granted. Acquiring, extending and losing all follow from this rule.
     pub const fn valid_until(&self) -> Option<Instant> {
@@ -163,8 +165,8 @@ impl Default for TimeoutFactor {
     }
 }
 
-/// How long one node may take to answer, once it is connected: expiry × timeout factor, but at least 50 ms, at most
-/// 2 s, and never longer than the expiry.
+/// How long one node may take to answer, once it is connected: expiry × timeout factor, but at least 50 ms,
+/// at most 2 s, and never longer than the expiry.
 ///
 /// A share alone would be too tight for short leases and absurd for long ones, hence the clamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

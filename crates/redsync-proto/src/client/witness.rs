@@ -25,8 +25,9 @@ pub struct Witness(Option<(u64, String)>);
 impl Witness {
     /// Records that the server named `holder` during `run`.
     ///
-    /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the server has kept
-    /// its data. Any other may be a waiter that got the lost lease's place. All readers have the same name.
+    /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the server has
+    /// kept its data. Any other may be a waiter that got the lost lease's place. All readers have the same
+    /// name.
     pub fn saw(&mut self, holder: &str, run: ServerRun) {
         let is_news = match &self.0 {
             None => true,

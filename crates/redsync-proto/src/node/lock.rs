@@ -1,5 +1,5 @@
-//! A node's state for one name: the lease and the fence counter. Readers share one lease. Each reader also has an end of its own,
-//! and the shared lease lasts until the latest of them.
+//! A node's state for one name: the lease and the fence counter. Readers share one lease. Each reader also
+//! has an end of its own, and the shared lease lasts until the latest of them.
 
 use alloc::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ pub struct Lock<T> {
 }
 
 impl<T: NodeToken> Lock<T> {
-    /// Drops the readers, the lease and the counter if they have expired. The other methods assume that this was called.
+    /// Drops the readers, the lease and the counter if they have expired. The other methods assume that this
+    /// was called.
     pub fn expire(&mut self, now: Instant) {
         self.readers.retain(|_, end| now < *end);
         self.counter.take_if(|counter| counter.kept_until <= now);
@@ -130,8 +131,8 @@ pub struct Lease<T> {
 pub struct Counter {
     /// The last fence.
     pub fence: Fence,
-    /// True once the counter has reached [`Fence::MAX`] and a hand-over has granted the lease without a fence. The counter is
-    /// then hidden, so that this holder does not get an earlier holder's fence.
+    /// True once the counter has reached [`Fence::MAX`] and a hand-over has granted the lease without a
+    /// fence. The counter is then hidden, so that this holder does not get an earlier holder's fence.
     pub is_spent: bool,
     /// When the node forgets it.
     pub kept_until: Instant,

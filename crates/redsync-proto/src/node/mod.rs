@@ -1,8 +1,9 @@
-//! The rules by which a node handles requests for one name. The memory store, SQLite and the model checker run this code. Redis
-//! runs the same rules as Lua scripts.
+//! The rules by which a node handles requests for one name. The memory store, SQLite and the model checker
+//! run this code. Redis runs the same rules as Lua scripts.
 //!
-//! A node loads the name's [`Lock`], and runs one request as a [`Step`]. Then it stores the lock and sends the step's pushes. A
-//! queue can be long, so it is not loaded: the step accesses it through the trait [`Queue`].
+//! A node loads the name's [`Lock`], and runs one request as a [`Step`]. Then it stores the lock and sends
+//! the step's pushes. A queue can be long, so it is not loaded: the step accesses it through the trait
+//! [`Queue`].
 
 mod lock;
 pub(crate) mod queue;
@@ -15,7 +16,8 @@ pub use self::lock::{Counter, Lease, Lock};
 pub use self::step::Step;
 use crate::{Expiry, Fence, Holder, Instant, Proposal, Round, Ticket, TimeLeft, Token};
 
-/// Stores the waiters for one name, in the order of ticket, then token. [`NodeQueue`](crate::NodeQueue) does so in memory.
+/// Stores the waiters for one name, in the order of ticket, then token. [`NodeQueue`](crate::NodeQueue) does
+/// so in memory.
 pub trait Queue<T> {
     /// How the node pushes to a waiter.
     type Contact: Clone;
@@ -34,10 +36,12 @@ pub trait Queue<T> {
         is_alive: impl Fn(&T, &QueuedWaiter<Self::Contact>) -> bool,
     ) -> Result<Option<Entry<T, Self::Contact>>, Self::Error>;
 
-    /// Removes the waiters before `first`, or all waiters if it is `None`. A queue may do that in [`first`](Self::first) instead.
+    /// Removes the waiters before `first`, or all waiters if it is `None`. A queue may do that in
+    /// [`first`](Self::first) instead.
     fn drop_before(&mut self, first: Option<&T>);
 
-    /// Returns the position of each token in `places`, counted from 1. For a token that is not queued, any number will do.
+    /// Returns the position of each token in `places`, counted from 1. For a token that is not queued, any
+    /// number will do.
     fn positions(&self, places: &[Place<T>]) -> Result<Vec<u64>, Self::Error>;
 }
 
@@ -64,7 +68,8 @@ pub struct QueuedWaiter<C> {
 impl<C> QueuedWaiter<C> {
     /// True if the entry has not expired at `now`.
     ///
-    /// Stores may delete an entry from its deadline on: SQLite when it opens a file, and Redis by the TTL of the queue's key.
+    /// Stores may delete an entry from its deadline on: SQLite when it opens a file, and Redis by the TTL of
+    /// the queue's key.
     pub fn is_alive_at(&self, now: Instant) -> bool {
         now < self.deadline
     }

@@ -1,4 +1,5 @@
-//! The queue for one name, in memory. A sorted set gives the order of the waiters, and a map finds the entry of a token.
+//! The queue for one name, in memory. A sorted set gives the order of the waiters, and a map finds the entry
+//! of a token.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -7,7 +8,8 @@ use core::convert::Infallible;
 use super::{Entry, NodeToken, Place, Queue, QueuedWaiter};
 use crate::{Instant, Ticket, Token};
 
-/// The waiters for one name on one node, in the order of their tickets. `C` is how the node pushes a grant to a waiter.
+/// The waiters for one name on one node, in the order of their tickets. `C` is how the node pushes a grant to
+/// a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NodeQueue<C, T = Token> {
     order: BTreeSet<(Ticket, T)>,
@@ -41,12 +43,13 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
         }
     }
 
-    /// Removes and returns the next live waiter. If `only_readers` is set and that waiter is a writer, it stays queued, and the
-    /// result is `None`.
+    /// Removes and returns the next live waiter. If `only_readers` is set and that waiter is a writer, it
+    /// stays queued, and the result is `None`.
     ///
     /// Drops every waiter before it whose entry has expired, or for which `is_reachable` returns false.
     ///
-    /// This is for nodes that other crates implement. redsync's own nodes choose the next waiter in [`Step`](crate::node::Step).
+    /// This is for nodes that other crates implement. redsync's own nodes choose the next waiter in
+    /// [`Step`](crate::node::Step).
     pub fn next(
         &mut self,
         now: Instant,

@@ -1,7 +1,8 @@
 //! The five requests that change a name on a node: acquire, extend, enter, yield and release.
 //!
-//! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a hand-over: if the name is free, the
-//! first live waiter gets the lease. The step collects the pushes to such waiters, and the node sends them afterwards.
+//! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a hand-over: if
+//! the name is free, the first live waiter gets the lease. The step collects the pushes to such waiters, and
+//! the node sends them afterwards.
 
 use alloc::vec::Vec;
 
@@ -20,13 +21,15 @@ pub struct Step<'a, T, Q: Queue<T>> {
     pub wall_micros: u64,
     /// The waiters that the node must notify after the step.
     pub pushes: Vec<(Entry<T, Q::Contact>, Push)>,
-    /// [`Fence::count`], for a grant to the token. The model checker replaces it, to show that simpler rules fail.
+    /// [`Fence::count`], for a grant to the token. The model checker replaces it, to show that simpler rules
+    /// fail.
     pub count: fn(&T, Option<Fence>, Fence, u64) -> Option<Fence>,
     is_reachable: &'a dyn Fn(&Q::Contact) -> bool,
 }
 
 impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
-    /// Begins a step, and drops what has expired from `lock`. `is_reachable` says whether a push can reach a contact.
+    /// Begins a step, and drops what has expired from `lock`. `is_reachable` says whether a push can reach a
+    /// contact.
     pub fn new(
         lock: &'a mut Lock<T>,
         queue: &'a mut Q,
@@ -39,8 +42,8 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         Self { lock, queue, now, wall_micros, pushes: Vec::new(), count, is_reachable }
     }
 
-    /// Grants the lease if the name is free, or renews it if the token has it. A reader joins other readers only if the queue has
-    /// no live waiter.
+    /// Grants the lease if the name is free, or renews it if the token has it. A reader joins other readers
+    /// only if the queue has no live waiter.
     pub fn acquire(&mut self, claim: &Claim<T>) -> Result<Acquired<T::Holder>, Q::Error> {
         let had_it = self.lock.is_held_by(&claim.token);
         if !had_it
@@ -62,7 +65,8 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         Ok(Acquired::Granted(fence))
     }
 
-    /// Renews the token's lease, or retakes a free one if `if_free` says so. Either raises the counter to the proposal.
+    /// Renews the token's lease, or retakes a free one if `if_free` says so. Either raises the counter to the
+    /// proposal.
     pub fn extend(&mut self, claim: &Claim<T>, if_free: IfFree) -> Extended<T::Holder> {
         let had_it = self.lock.is_held_by(&claim.token);
         let retakes = if_free == IfFree::Retake && self.lock.is_free_for(&claim.token);
@@ -108,15 +112,16 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             Succession::Barging if self.lock.lease.is_none() => self.wake_first()?,
             _ => self.hand_over(&[])?,
         }
-        // The readers' lease got shorter. The first waiter may have scheduled its next request for the old end.
+        // The readers' lease got shorter. The first waiter may have scheduled its next request for the old
+        // end.
         if self.lock.read_until().zip(former_end).is_some_and(|(end, former)| end < former) {
             self.wake_first()?;
         }
         Ok(released)
     }
 
-    /// Grants a free lease to the first live waiters: to one writer, or to all readers before the next writer. The `requesters`
-    /// of this step get no push, because the reply carries their grant.
+    /// Grants a free lease to the first live waiters: to one writer, or to all readers before the next
+    /// writer. The `requesters` of this step get no push, because the reply carries their grant.
     fn hand_over(&mut self, requesters: &[Place<T>]) -> Result<(), Q::Error> {
         while self.lock.lease.is_none() || self.lock.read_until().is_some() {
             let first = self.first(requesters)?;
@@ -147,10 +152,11 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         Ok(())
     }
 
-    /// Returns the first live waiter. The `requesters` of this step need no push connection, because the reply reaches them.
+    /// Returns the first live waiter. The `requesters` of this step need no push connection, because the
+    /// reply reaches them.
     ///
-    /// SAFETY RULE (protocol §7): the same step skips waiters whose queue entry has expired or whom no push can reach. A dead waiter would
-    /// block the lock for one expiry.
+    /// SAFETY RULE (protocol §7): the same step skips waiters whose queue entry has expired or whom no push
+    /// can reach. A dead waiter would block the lock for one expiry.
     fn first(&mut self, requesters: &[Place<T>]) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
         self.queue.first(|token, waiter| {
             waiter.is_alive_at(self.now)
@@ -160,8 +166,8 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
 
     /// Returns the fence for a new grant to `token`, or `None` if the counter is at its maximum.
     ///
-    /// SAFETY RULE (protocol §14): the first reader's grant raises the counter. A reader beside it gets the same fence. Otherwise a
-    /// reader could get the fence of a former writer.
+    /// SAFETY RULE (protocol §14): the first reader's grant raises the counter. A reader beside it gets the
+    /// same fence. Otherwise a reader could get the fence of a former writer.
     fn count_grant(&mut self, token: &T, proposal: Proposal) -> Option<Fence> {
         match self.lock.counter {
             Some(counter) if counter.is_spent => None,

@@ -1,4 +1,5 @@
-//! Simulates callers, a queue and a node over a calendar, with runs that fail or overrun, restarts, and run records that expire.
+//! Simulates callers, a queue and a node over a calendar, with runs that fail or overrun, restarts, and run
+//! records that expire.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;

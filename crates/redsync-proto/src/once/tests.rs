@@ -27,7 +27,8 @@ fn runs(mut calls: Vec<u64>) -> Vec<u64> {
     runs
 }
 
-/// The calls of two machines, three minutes apart, at `start` on each day. From the middle on, they come `shift` seconds later.
+/// The calls of two machines, three minutes apart, at `start` on each day. From the middle on, they come
+/// `shift` seconds later.
 fn planned(start: u64, shift: i64) -> Vec<u64> {
     let on =
         |day: u64| (DAY + day * DAY + start).saturating_add_signed(if day < DAYS / 2 { 0 } else { shift });

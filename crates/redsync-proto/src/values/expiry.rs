@@ -9,9 +9,9 @@ use crate::InvalidOption;
 
 /// The TTL that a client requests for a lease: whole milliseconds, from 1 ms to 2⁵³ ms.
 ///
-/// Redis counts expiry in milliseconds, and its scripts hold numbers exactly up to 2⁵³; both ends of the range
-/// come from there. A fraction of a millisecond is cut off, so that the holder never believes in more than the
-/// server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
+/// Redis counts expiry in milliseconds, and its scripts hold numbers exactly up to 2⁵³; both ends of the
+/// range come from there. A fraction of a millisecond is cut off, so that the holder never believes in more
+/// than the server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Expiry {
     millis: u64,

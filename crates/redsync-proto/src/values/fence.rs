@@ -1,8 +1,8 @@
 //! Fencing tokens: how nodes count, and which number a holder gets.
 //!
-//! Each node keeps one counter for each lock. Only a grant or the holder raises it. A holder's fence is the number that a majority
-//! of the counters had while it held the lease there. Any two majorities share a node. On that node, the later holder's grant
-//! raised the counter, so its fence is larger.
+//! Each node keeps one counter for each lock. Only a grant or the holder raises it. A holder's fence is the
+//! number that a majority of the counters had while it held the lease there. Any two majorities share a node.
+//! On that node, the later holder's grant raised the counter, so its fence is larger.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -13,13 +13,13 @@ use core::time::Duration;
 
 use crate::{InvalidOption, Quorum, Ticket};
 
-/// A fencing token: a number that grows with every holder of a lock. A resource remembers the largest fence that it has seen, and
-/// rejects late writes of a former holder.
+/// A fencing token: a number that grows with every holder of a lock. A resource remembers the largest fence
+/// that it has seen, and rejects late writes of a former holder.
 ///
-/// As long as no node loses data, no two holders of one lock have the same fence. A client that asks for the lock after another
-/// had it gets a larger one. Fences of different locks are unrelated. A fence is about as large as the time in microseconds since
-/// 1970, but do not read it as a time. It is from 1 to 2⁵³ − 1, so that a double can hold it. [Kleppmann, "How to do distributed
-/// locking", 2016; Lamport's clocks, 1978.]
+/// As long as no node loses data, no two holders of one lock have the same fence. A client that asks for the
+/// lock after another had it gets a larger one. Fences of different locks are unrelated. A fence is about as
+/// large as the time in microseconds since 1970, but do not read it as a time. It is from 1 to 2⁵³ − 1, so
+/// that a double can hold it. [Kleppmann, "How to do distributed locking", 2016; Lamport's clocks, 1978.]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(u64);
 
@@ -36,7 +36,8 @@ impl Fence {
         self.0
     }
 
-    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no fence is above 2⁵³ − 1.
+    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no fence is
+    /// above 2⁵³ − 1.
     pub const fn as_i64(self) -> i64 {
         self.0.cast_signed()
     }
@@ -59,13 +60,13 @@ impl Fence {
     /// How far a proposal may take a node's counter ahead of the node's clock.
     const LEEWAY: Duration = Duration::from_secs(1);
 
-    /// Returns a node's counter after it grants a lease. `counter` is its value before, if there was one, and `proposal` is the
-    /// client's proposal. The node's clock shows `micros` microseconds since 1970. `None` if the counter has reached
-    /// [`Fence::MAX`].
+    /// Returns a node's counter after it grants a lease. `counter` is its value before, if there was one, and
+    /// `proposal` is the client's proposal. The node's clock shows `micros` microseconds since 1970. `None`
+    /// if the counter has reached [`Fence::MAX`].
     ///
-    /// A client proposes its current time. That keeps the counters of several nodes equal, and restarts a lost counter above its
-    /// old value. To limit the effect of a wrong client clock, a proposal counts for at most a second ahead of the node's clock,
-    /// and a new counter starts at most a second behind it.
+    /// A client proposes its current time. That keeps the counters of several nodes equal, and restarts a
+    /// lost counter above its old value. To limit the effect of a wrong client clock, a proposal counts for
+    /// at most a second ahead of the node's clock, and a new counter starts at most a second behind it.
     ///
     /// SAFETY RULE (protocol §9): the counter grows with each grant, whatever the client proposes.
     pub fn count(counter: Option<Self>, proposal: Self, micros: u64) -> Option<Self> {
@@ -159,8 +160,8 @@ impl<'de> serde::Deserialize<'de> for Fence {
 /// The part of a request that asks for a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The node raises its counter to at least this number. A grant limits it to a second ahead of the node's clock; an extension
-    /// does not.
+    /// The node raises its counter to at least this number. A grant limits it to a second ahead of the node's
+    /// clock; an extension does not.
     pub fence: Fence,
     /// How long the node keeps the counter after the last request for a fence.
     pub retention: Duration,
@@ -188,11 +189,11 @@ pub enum Fenced {
 }
 
 impl Fenced {
-    /// Derives the fence from `counters`, which has the counter of each node with a valid, trusted lease. `silent` is how many
-    /// nodes with low counters did not reply when the holder tried to raise them.
+    /// Derives the fence from `counters`, which has the counter of each node with a valid, trusted lease.
+    /// `silent` is how many nodes with low counters did not reply when the holder tried to raise them.
     ///
-    /// SAFETY RULE (protocol §9): a majority has exactly this number. The holder first raises a majority to it if fewer have it,
-    /// because the shared node then orders the fences of any two holders.
+    /// SAFETY RULE (protocol §9): a majority has exactly this number. The holder first raises a majority to
+    /// it if fewer have it, because the shared node then orders the fences of any two holders.
     pub fn by(quorum: Quorum, counters: &(impl Iterator<Item = Fence> + Clone), silent: usize) -> Self {
         let majority = quorum.majority();
         let is_agreed = |fence: &Fence| counters.clone().filter(|other| other == fence).count() >= majority;
@@ -203,7 +204,8 @@ impl Fenced {
         if counters.len() < majority {
             return Self::Uncounted;
         }
-        // Choose the lowest number that a majority can reach, so that one counter that is far ahead does not pull the others up.
+        // Choose the lowest number that a majority can reach, so that one counter that is far ahead does not
+        // pull the others up.
         counters.sort_unstable();
         Self::Diverged(counters[(majority - 1 + silent).min(counters.len() - 1)])
     }

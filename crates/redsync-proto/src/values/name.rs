@@ -6,8 +6,8 @@ use core::fmt;
 
 use crate::InvalidOption;
 
-/// The name of a lock: any non-empty text of up to 1 KiB without a [reserved part](LockName::RESERVED). On a server it is the
-/// key, as it stands.
+/// The name of a lock: any non-empty text of up to 1 KiB without a [reserved part](LockName::RESERVED). On a
+/// server it is the key, as it stands.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Arc<str>);
 
@@ -15,15 +15,17 @@ impl LockName {
     /// The longest name, in bytes.
     pub const MAX_BYTES: usize = 1024;
 
-    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it, under keys with these
-    /// parts; a lock of such a name would overwrite them. Only the locks of a [semaphore](LockName::slot) have such names.
+    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it, under keys
+    /// with these parts; a lock of such a name would overwrite them. Only the locks of a
+    /// [semaphore](LockName::slot) have such names.
     pub const RESERVED: [&'static str; 2] = ["}:redsync:", ":redsync:tagged:"];
 
     /// Takes `name` as a lock's name.
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`LockName::MAX_BYTES`], or contains one of [`LockName::RESERVED`].
+    /// [`InvalidOption`] when it is empty, longer than [`LockName::MAX_BYTES`], or contains one of
+    /// [`LockName::RESERVED`].
     pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let name = name.as_ref();
         let reserved = Self::RESERVED.iter().find(|part| name.contains(**part));
@@ -48,8 +50,8 @@ impl LockName {
         &self.0
     }
 
-    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the first `{` and the next
-    /// `}`.
+    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the first `{`
+    /// and the next `}`.
     pub fn has_hash_tag(&self) -> bool {
         has_hash_tag(&self.0)
     }
@@ -90,8 +92,8 @@ impl LockName {
         self.derive(text, "for a semaphore")
     }
 
-    /// Makes a name of `text`, which contains this name. If it is too long, the error gives the limit for this name, and mentions
-    /// the `purpose`.
+    /// Makes a name of `text`, which contains this name. If it is too long, the error gives the limit for
+    /// this name, and mentions the `purpose`.
     ///
     /// # Errors
     ///
@@ -159,7 +161,8 @@ impl LockName {
     }
 }
 
-/// Returns the suffix (`slot:3`, `slots`) if `name` is one of a semaphore's locks, or a request to release one of its slots.
+/// Returns the suffix (`slot:3`, `slots`) if `name` is one of a semaphore's locks, or a request to release
+/// one of its slots.
 fn part_of(name: &str) -> Option<&str> {
     split_semaphore_lock(name).map(|(_, part)| part)
 }

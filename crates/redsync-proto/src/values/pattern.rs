@@ -51,8 +51,8 @@ impl Pattern {
     /// True if the whole of `name` matches.
     pub fn matches(&self, name: &str) -> bool {
         let (mut pattern, mut name) = (self.0.as_bytes(), name.as_bytes());
-        // The pattern after the last star, and the part of the name that the star may still take. Earlier stars need no second
-        // try, because the last one can take all that they could.
+        // The pattern after the last star, and the part of the name that the star may still take. Earlier
+        // stars need no second try, because the last one can take all that they could.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {
             if let [b'*', rest @ ..] = pattern {
@@ -91,8 +91,8 @@ fn after_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     matches.then_some(rest)
 }
 
-/// Returns whether a set has `byte`, and what follows the set. `set` begins after the `[`. A set without a `]` ends with the
-/// pattern.
+/// Returns whether a set has `byte`, and what follows the set. `set` begins after the `[`. A set without a
+/// `]` ends with the pattern.
 fn in_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut set) = match set {
         [b'^', rest @ ..] => (true, rest),

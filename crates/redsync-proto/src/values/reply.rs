@@ -10,8 +10,8 @@ use crate::words::clean;
 /// The reply to a request to acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Acquired {
-    /// The token has the lease for the expiry that the client asked for. Contains the lock's counter if the client asked for a
-    /// fence.
+    /// The token has the lease for the expiry that the client asked for. Contains the lock's counter if the
+    /// client asked for a fence.
     Granted(Option<Fence>),
     /// Another token has it.
     Taken(Holder),
@@ -22,8 +22,8 @@ pub enum Acquired {
 pub enum IfFree {
     /// Leaves it free.
     Leave,
-    /// Grants it to the token. A guard repairs a lost lease in this way while its other leases are valid. Go's redsync:
-    /// `WithSetNXOnExtend`.
+    /// Grants it to the token. A guard repairs a lost lease in this way while its other leases are valid.
+    /// Go's redsync: `WithSetNXOnExtend`.
     Retake,
 }
 
@@ -31,8 +31,8 @@ pub enum IfFree {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::enum_variant_names, reason = "the plain outcome has the plain name")]
 pub enum Extended<H = Holder> {
-    /// The token's lease lasts for the expiry that the client asked for. Contains the lock's counter if the client asked for a
-    /// fence.
+    /// The token's lease lasts for the expiry that the client asked for. Contains the lock's counter if the
+    /// client asked for a fence.
     Extended(Option<Fence>),
     /// The name was free. The token has the lease again.
     Retaken,
@@ -79,21 +79,23 @@ impl Holder {
         crate::owner_in(&self.token)
     }
 
-    /// What the holder says about its work, if anything. Any program may have written it, so escape it before you print it.
+    /// What the holder says about its work, if anything. Any program may have written it, so escape it before
+    /// you print it.
     pub fn payload(&self) -> Option<&str> {
         crate::payload_in(&self.token)
     }
 
-    /// When the holder asked for the lock: milliseconds since 1970, by its wall clock. `None` if the token does not say, like those of
-    /// other libraries.
+    /// When the holder asked for the lock: milliseconds since 1970, by its wall clock. `None` if the token
+    /// does not say, like those of other libraries.
     ///
     /// A holder that waited in the queue got the lock later. Nodes do not record when.
     pub fn since(&self) -> Option<u64> {
         crate::facts_in(&self.token).map(|facts| facts.since)
     }
 
-    /// True if the holder renews its lease until it releases the lock. Then [`time_left`](Self::time_left) does not show when the
-    /// lock becomes free. `None` if the token does not say, like those of other libraries.
+    /// True if the holder renews its lease until it releases the lock. Then [`time_left`](Self::time_left)
+    /// does not show when the lock becomes free. `None` if the token does not say, like those of other
+    /// libraries.
     ///
     /// A process that adopts a lease keeps the token, so this still describes the first holder.
     pub fn renews(&self) -> Option<bool> {
@@ -107,8 +109,9 @@ impl Holder {
 
     /// True if the key probably holds other data than a lock, such as a cached value.
     ///
-    /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its value has characters that such
-    /// texts lack, or if its value is too short to be random and lasts for more than a minute.
+    /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its value has
+    /// characters that such texts lack, or if its value is too short to be random and lasts for more than a
+    /// minute.
     pub fn seems_no_lock(&self) -> bool {
         if self.owner().is_some() || self.token == crate::Token::READERS {
             return false;

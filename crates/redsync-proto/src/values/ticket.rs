@@ -1,9 +1,11 @@
-//! Tickets, which order the queue, and rounds, which link a pushed grant to the request that queued its waiter.
+//! Tickets, which order the queue, and rounds, which link a pushed grant to the request that queued its
+//! waiter.
 
 use core::fmt;
 
-/// A waiter's time of arrival, in microseconds since 1970. The waiter with the lowest ticket is next, and the lower token breaks
-/// a tie. All nodes use this order, so they converge on one waiter. This is the number of Lamport's bakery algorithm.
+/// A waiter's time of arrival, in microseconds since 1970. The waiter with the lowest ticket is next, and the
+/// lower token breaks a tie. All nodes use this order, so they converge on one waiter. This is the number of
+/// Lamport's bakery algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
@@ -34,9 +36,9 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// The number of a waiter's request. A later request has a higher number. A node stores it with the queue entry that the request sets or
-/// renews, and a pushed grant names it. So the waiter knows that the node granted the lease after that request was sent, and
-/// whether the waiter has yielded the lease since.
+/// The number of a waiter's request. A later request has a higher number. A node stores it with the queue
+/// entry that the request sets or renews, and a pushed grant names it. So the waiter knows that the node
+/// granted the lease after that request was sent, and whether the waiter has yielded the lease since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(u32);
 

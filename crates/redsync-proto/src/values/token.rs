@@ -1,4 +1,5 @@
-//! Tokens, and the text that they carry: random digits, the time of the attempt, flags, the owner's label and a payload.
+//! Tokens, and the text that they carry: random digits, the time of the attempt, flags, the owner's label and
+//! a payload.
 
 use alloc::format;
 use alloc::string::String;
@@ -9,14 +10,15 @@ use crate::InvalidOption;
 
 /// The owner's unique id for one attempt at a lock. On a server it is the key's value.
 ///
-/// A token belongs to one attempt and is never used again, so that a late request of an old attempt affects no new one.
-/// [`Token::drawn`] makes `DIGITS.TIME@LABEL`: 20 random bytes in 40 hexadecimal digits, the time in milliseconds since 1970
-/// in 9 digits of base 36, and the owner's label. After the time comes an `r` if the holder renews its lease, and an `s` if it
-/// shares the lock with other readers. So a plain `GET` shows who holds. Go's redsync: `genValue`, `Mutex.Value`.
+/// A token belongs to one attempt and is never used again, so that a late request of an old attempt affects
+/// no new one. [`Token::drawn`] makes `DIGITS.TIME@LABEL`: 20 random bytes in 40 hexadecimal digits, the time
+/// in milliseconds since 1970 in 9 digits of base 36, and the owner's label. After the time comes an `r` if
+/// the holder renews its lease, and an `s` if it shares the lock with other readers. So a plain `GET` shows
+/// who holds. Go's redsync: `genValue`, `Mutex.Value`.
 ///
-/// Later versions may add more letters there, in any order, and this version ignores those that it does not know. Queue entries
-/// and lease texts have no room for another field, so new flags belong here. The first release knows only `r`, `s` and `rs`: with
-/// any other letter, it mistakes a reader for an exclusive holder.
+/// Later versions may add more letters there, in any order, and this version ignores those that it does not
+/// know. Queue entries and lease texts have no room for another field, so new flags belong here. The first
+/// release knows only `r`, `s` and `rs`: with any other letter, it mistakes a reader for an exclusive holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(Arc<str>);
 
@@ -67,21 +69,21 @@ impl Token {
     /// How many random bytes a token has.
     pub const RANDOM_BYTES: usize = 20;
 
-    /// What a node names as the holder of a lease that readers share. Programs that use other libraries see it, too. It is not unique, so
-    /// it is no token: [`from_text`](Token::from_text) refuses it.
+    /// What a node names as the holder of a lease that readers share. Programs that use other libraries see
+    /// it, too. It is not unique, so it is no token: [`from_text`](Token::from_text) refuses it.
     pub const READERS: &'static str = "0000000000000000000000000000000000000000@readers";
 
-    /// A token of these random bytes and `owner`'s label, without the time and flags of [`drawn`](Token::drawn). A caller draws
-    /// new bytes for each attempt.
+    /// A token of these random bytes and `owner`'s label, without the time and flags of
+    /// [`drawn`](Token::drawn). A caller draws new bytes for each attempt.
     pub fn new(random: [u8; Self::RANDOM_BYTES], owner: &OwnerLabel) -> Self {
         Self::assembled(random, None, owner)
     }
 
-    /// A token of these random bytes, drawn at `unix_millis`, milliseconds since 1970 by the wall clock. `renews` says
-    /// whether its holder renews its lease until it releases the lock.
+    /// A token of these random bytes, drawn at `unix_millis`, milliseconds since 1970 by the wall clock.
+    /// `renews` says whether its holder renews its lease until it releases the lock.
     ///
-    /// [`Holder::since`](crate::Holder::since) and [`Holder::renews`](crate::Holder::renews) return both. They are for display, and
-    /// decide nothing. A time after the year 5000 is cut.
+    /// [`Holder::since`](crate::Holder::since) and [`Holder::renews`](crate::Holder::renews) return both.
+    /// They are for display, and decide nothing. A time after the year 5000 is cut.
     pub fn drawn(
         random: [u8; Self::RANDOM_BYTES],
         owner: &OwnerLabel,
@@ -91,8 +93,8 @@ impl Token {
         Self::assembled(random, Some(Facts { since: unix_millis, renews, shares: false }), owner)
     }
 
-    /// Like [`drawn`](Token::drawn), for a reader. Nodes grant the lock to any number of readers at once, but never to a reader
-    /// and a writer.
+    /// Like [`drawn`](Token::drawn), for a reader. Nodes grant the lock to any number of readers at once, but
+    /// never to a reader and a writer.
     pub fn drawn_to_share(
         random: [u8; Self::RANDOM_BYTES],
         owner: &OwnerLabel,
@@ -216,7 +218,8 @@ impl fmt::Debug for Token {
 
 /// A holder's description of its work, for people: a text of up to 256 bytes, without control characters.
 ///
-/// It is the last part of the token, after a blank. So it costs no request, and stays the same while the lock is held.
+/// It is the last part of the token, after a blank. So it costs no request, and stays the same while the lock
+/// is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payload(Arc<str>);
 
@@ -228,7 +231,8 @@ impl Payload {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or holds control characters, such as line ends.
+    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or holds control characters,
+    /// such as line ends.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         let refuse = |reason| Err(InvalidOption::new("payload", reason));

@@ -101,7 +101,8 @@ impl Session<'_> {
         }
     }
 
-    /// Passes on a command whose word `at` is a script. The client goes on knowing the script by its own hash.
+    /// Passes on a command whose word `at` is a script. The client goes on knowing the script by its own
+    /// hash.
     fn with_prelude(&self, command: &[Vec<u8>], at: usize, prelude: &str) -> io::Result<Frame> {
         let mut changed = command.to_vec();
         changed[at].splice(..0, prelude.bytes());

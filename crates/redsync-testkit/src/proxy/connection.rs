@@ -22,7 +22,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects an accepted client to `upstream`, without blocking. The client does not find the `hidden` commands.
+    /// Connects an accepted client to `upstream`, without blocking. The client does not find the `hidden`
+    /// commands.
     pub(super) fn open(
         client: TcpStream,
         upstream: SocketAddr,

@@ -1,8 +1,8 @@
 //! Hides commands of a server from its clients.
 //!
-//! The proxy forwards a refusable `HELLO` instead, with the name of the hidden command as an option. The server refuses it in the
-//! order of the requests, also before a login. The proxy turns this error into that for an unknown command. Inside `MULTI`, the
-//! error comes with `EXEC`.
+//! The proxy forwards a refusable `HELLO` instead, with the name of the hidden command as an option. The
+//! server refuses it in the order of the requests, also before a login. The proxy turns this error into that
+//! for an unknown command. Inside `MULTI`, the error comes with `EXEC`.
 
 use std::sync::Arc;
 

@@ -7,7 +7,8 @@ use crate::redsync::Redsync;
 
 /// # Taking over a held lock
 impl Redsync {
-    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default options; see [`Mutex::adopt`](crate::Mutex::adopt).
+    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default options; see
+    /// [`Mutex::adopt`](crate::Mutex::adopt).
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! An operator's actions on another client's lock: requesting its release, and forcing it.
 //!
-//! A forced unlock sends ordinary requests with the holder's own token, so nothing changes if that token has lost the lock. First
-//! an extension raises each node's fence counter. Then a release hands the lock to the first waiter.
+//! A forced unlock sends ordinary requests with the holder's own token, so nothing changes if that token has
+//! lost the lock. First an extension raises each node's fence counter. Then a release hands the lock to the
+//! first waiter.
 
 use std::time::Duration;
 
@@ -17,17 +18,19 @@ use crate::protocol::{Expiry, Fence, InvalidOption, Proposal, Token};
 
 /// # Ending another client's lock
 impl Mutex {
-    /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the lock. `reason` is for people:
-    /// up to 256 bytes without control characters, or empty. If readers hold the lock, the request goes to all current
-    /// [readers](Inspection::readers).
+    /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the lock.
+    /// `reason` is for people: up to 256 bytes without control characters, or empty. If readers hold the
+    /// lock, the request goes to all current [readers](Inspection::readers).
     ///
-    /// A holder that awaits [`Guard::release_requested`](crate::Guard::release_requested) receives the request within about a
-    /// second, and decides what to do. Other holders and other libraries never see it. The request lasts a minute. A second
-    /// request in that time changes nothing and returns false; the holder receives the first reason.
+    /// A holder that awaits [`Guard::release_requested`](crate::Guard::release_requested) receives the
+    /// request within about a second, and decides what to do. Other holders and other libraries never see it.
+    /// The request lasts a minute. A second request in that time changes nothing and returns false; the
+    /// holder receives the first reason.
     ///
     /// # Errors
     ///
-    /// * [`Error::InvalidOption`] for a wrong reason, or if the lock's name is too long to derive the request's name from it.
+    /// * [`Error::InvalidOption`] for a wrong reason, or if the lock's name is too long to derive the
+    ///   request's name from it.
     /// * [`Error::NoQuorum`] if no majority of nodes took the request.
     ///
     /// # Cancel safety
@@ -53,8 +56,8 @@ impl Mutex {
         Ok(is_new)
     }
 
-    /// Ends the lease of `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, and hands the lock to the first
-    /// waiter. Does nothing if another client holds the lock by now.
+    /// Ends the lease of `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, and hands
+    /// the lock to the first waiter. Does nothing if another client holds the lock by now.
     ///
     /// Use this for a holder that hangs or was forgotten. **The holder continues to work** until its next
     /// renewal fails, at most a third of its expiry later. Until then, two clients may work at once. A holder
@@ -67,8 +70,8 @@ impl Mutex {
     ///
     /// The holder may use another library. Its key is released like any other, even without an expiry.
     ///
-    /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up to 100. Readers that come later keep
-    /// the lock.
+    /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up to 100.
+    /// Readers that come later keep the lock.
     ///
     /// # Errors
     ///

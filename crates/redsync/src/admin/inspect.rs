@@ -1,6 +1,7 @@
 //! The state of one lock, and the health of the nodes.
 //!
-//! `inspect` queries every node and keeps each reply. `Inspection` derives the holder, the readers and the fence from them by majority.
+//! `inspect` queries every node and keeps each reply. `Inspection` derives the holder, the readers and the
+//! fence from them by majority.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -13,7 +14,8 @@ use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
 impl Redsync {
-    /// Reads the state of the lock called `name` without taking it: its holder, its waiters, and each node's reply.
+    /// Reads the state of the lock called `name` without taking it: its holder, its waiters, and each node's
+    /// reply.
     ///
     /// Waits for every node, up to a second. Failures of nodes are reported in the result.
     ///
@@ -50,10 +52,11 @@ impl Redsync {
         Ok(Inspection { quorum: self.engine.quorum, nodes: reports.collect() })
     }
 
-    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys forgets leases.
+    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys
+    /// forgets leases.
     ///
-    /// The event `node is unfit to hold locks` reports the same each time a connection is made. Nodes that do not answer within
-    /// a second are left out.
+    /// The event `node is unfit to hold locks` reports the same each time a connection is made. Nodes that do
+    /// not answer within a second are left out.
     ///
     /// # Errors
     ///
@@ -66,7 +69,8 @@ impl Redsync {
         Ok(self.health().await?.0)
     }
 
-    /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered. For the command.
+    /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered. For the
+    /// command.
     #[doc(hidden)]
     pub async fn health(&self) -> Result<(Vec<HealthWarning>, bool), Error> {
         self.engine.begin_call()?;
@@ -80,7 +84,8 @@ impl Redsync {
         Ok((warnings.collect(), is_complete))
     }
 
-    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option themselves.
+    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option
+    /// themselves.
     pub fn has_restart_guard(&self) -> bool {
         self.engine.defaults.restart_guard == Some(true)
     }
@@ -107,7 +112,8 @@ pub struct NodeReport {
     pub queue: Vec<QueueEntry>,
     /// How many clients wait there in all.
     pub waiting: u64,
-    /// The counter of the lock's [fences](crate::Fence) there, if it has one. It is at least the holder's fence.
+    /// The counter of the lock's [fences](crate::Fence) there, if it has one. It is at least the holder's
+    /// fence.
     pub fence: Option<Fence>,
     /// For how long the node has certainly not lost any lease that it granted.
     pub uptime: Uptime,
@@ -116,10 +122,11 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// How long until the node votes on locks with this expiry. `None` if it votes now. For a lock that may stay closed for longer, as
-    /// with [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
+    /// How long until the node votes on locks with this expiry. `None` if it votes now. For a lock that may
+    /// stay closed for longer, as with [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
     ///
-    /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the default drift factor.
+    /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the default drift
+    /// factor.
     pub fn withheld_for(&self, expiry: Duration) -> Option<Duration> {
         let expiry = self.max_expiry.max(Expiry::new(expiry).ok())?;
         let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).ok()?);
@@ -151,15 +158,16 @@ pub enum LockState {
     Free,
     /// One token has the lease on a majority of nodes.
     Held(Holder),
-    /// No token has a majority, but too many nodes are taken to call the lock free. Clients are trying to acquire it, or leases
-    /// have expired on some nodes only.
+    /// No token has a majority, but too many nodes are taken to call the lock free. Clients are trying to
+    /// acquire it, or leases have expired on some nodes only.
     Contended,
     /// Too few nodes answered to decide.
     Unknown,
 }
 
 impl LockState {
-    /// The state of a lock, from the holder that each node reported. `answers` has no entry for a node that failed.
+    /// The state of a lock, from the holder that each node reported. `answers` has no entry for a node that
+    /// failed.
     pub(crate) fn of(quorum: Quorum, answers: &[Option<&Holder>]) -> Self {
         let mut leases: HashMap<&str, Vec<&Holder>> = HashMap::new();
         let mut free = 0;
@@ -201,8 +209,8 @@ impl Inspection {
         of_one.filter_map(|leases| held_by(self.quorum, leases)).collect()
     }
 
-    /// The lock's latest fence, if one token holds the lock and a majority of nodes has both its lease and the same counter. If
-    /// the holder has a fence, it is this one.
+    /// The lock's latest fence, if one token holds the lock and a majority of nodes has both its lease and
+    /// the same counter. If the holder has a fence, it is this one.
     pub fn fence(&self) -> Option<Fence> {
         let holder = self.holder()?;
         // Failed attempts may have raised the counters of other nodes.
@@ -211,7 +219,8 @@ impl Inspection {
         agreed_fence(self.quorum, self.nodes.iter().filter(has_it).filter_map(|node| node.fence))
     }
 
-    /// The first 100 waiters, the next one first. Clients queue on every node, and this is the longest of those queues.
+    /// The first 100 waiters, the next one first. Clients queue on every node, and this is the longest of
+    /// those queues.
     pub fn queue(&self) -> &[QueueEntry] {
         self.longest().map_or(&[], |node| &node.queue)
     }
@@ -225,7 +234,8 @@ impl Inspection {
         self.nodes.iter().max_by_key(|node| node.waiting)
     }
 
-    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see [`Error::remedy`](crate::Error::remedy).
+    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
+    /// [`Error::remedy`](crate::Error::remedy).
     pub fn remedy(&self) -> Option<Remedy> {
         let failures = self.nodes.iter().filter_map(|node| node.answer.as_ref().err());
         Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum)
@@ -247,15 +257,16 @@ pub(super) fn agreed_fence(quorum: Quorum, counters: impl Iterator<Item = Fence>
     counters.iter().find(agree).copied()
 }
 
-/// The holder of `leases`, which all have one token, if they are a majority of M nodes. Its time left is that of the M-th longest
-/// lease, because the majority ends with that one.
+/// The holder of `leases`, which all have one token, if they are a majority of M nodes. Its time left is that
+/// of the M-th longest lease, because the majority ends with that one.
 fn held_by(quorum: Quorum, leases: &[&Holder]) -> Option<Holder> {
     let mut left: Vec<TimeLeft> = leases.iter().map(|holder| holder.time_left()).collect();
     left.sort_by_key(|left| std::cmp::Reverse(sort_key(*left)));
     Some(Holder::new(leases.first()?.token(), *left.get(quorum.majority() - 1)?))
 }
 
-/// Orders leases by their time left. An unknown time counts as zero, because that lease may end at any moment.
+/// Orders leases by their time left. An unknown time counts as zero, because that lease may end at any
+/// moment.
 fn sort_key(left: TimeLeft) -> u128 {
     match left {
         TimeLeft::Forever => u128::MAX,

@@ -1,7 +1,7 @@
 //! Listing the locks that are held.
 //!
-//! The client scans all nodes concurrently, page by page, and merges the results by majority. Locks change hands during a scan.
-//! So if the nodes disagree on a holder, the client queries that lock again by name.
+//! The client scans all nodes concurrently, page by page, and merges the results by majority. Locks change
+//! hands during a scan. So if the nodes disagree on a holder, the client queries that lock again by name.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -33,8 +33,8 @@ pub struct Listing {
 pub struct ListedLock {
     /// The lock.
     pub name: LockName,
-    /// Whether the lock is held, by majority. It is [`Free`](LockState::Free) if only a minority of nodes has a lease, as during an
-    /// attempt.
+    /// Whether the lock is held, by majority. It is [`Free`](LockState::Free) if only a minority of nodes has
+    /// a lease, as during an attempt.
     pub state: LockState,
     /// The holder. If there is none, all tokens that have a lease.
     pub holders: Vec<Holder>,
@@ -48,7 +48,8 @@ impl Listing {
     /// The maximum number of locks in one listing. It bounds the use of memory.
     pub const MOST: usize = 100_000;
 
-    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see [`Error::remedy`].
+    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
+    /// [`Error::remedy`].
     pub fn remedy(&self) -> Option<Remedy> {
         Remedy::of_too_many(self.failures.iter().filter_map(NodeError::remedy), self.quorum)
     }
@@ -64,10 +65,11 @@ impl Listing {
 
 /// # Listing locks
 impl Redsync {
-    /// Lists the held locks that match `search`, without taking any. A Redis server is read with `SCAN`, in small steps.
+    /// Lists the held locks that match `search`, without taking any. A Redis server is read with `SCAN`, in
+    /// small steps.
     ///
-    /// Waits for every node, up to a second for each page of about 1,000 names. The list has every lock that is held during the
-    /// whole call. It leaves out keys that are not locks; see [`Search::and_others`].
+    /// Waits for every node, up to a second for each page of about 1,000 names. The list has every lock that
+    /// is held during the whole call. It leaves out keys that are not locks; see [`Search::and_others`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -223,7 +225,8 @@ impl Votes {
             let mut leases: Vec<&Listed> = on_nodes.iter().map(|(_, lock)| lock).collect();
             let (holders, fence) = match &state {
                 LockState::Held(holder) => {
-                    // Counts only the nodes with the holder's lease. On the others, the holder may still be in the queue.
+                    // Counts only the nodes with the holder's lease. On the others, the holder may still be
+                    // in the queue.
                     leases.retain(|lock| lock.holder.token() == holder.token());
                     let counters = leases.iter().filter_map(|lock| lock.fence);
                     (vec![holder.clone()], agreed_fence(self.quorum, counters))

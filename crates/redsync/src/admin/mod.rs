@@ -1,4 +1,5 @@
-//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting or forcing a release.
+//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting or
+//! forcing a release.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
 pub(crate) mod inspect;

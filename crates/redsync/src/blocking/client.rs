@@ -20,7 +20,8 @@ impl Redsync {
         Ok(redsync)
     }
 
-    /// Builds what `builder` describes, in blocking form. It connects to no node; [`check_nodes`](Self::check_nodes) does.
+    /// Builds what `builder` describes, in blocking form. It connects to no node;
+    /// [`check_nodes`](Self::check_nodes) does.
     ///
     /// # Errors
     ///
@@ -40,7 +41,8 @@ impl Redsync {
         Self::build(AsyncRedsync::builder().nodes(nodes))
     }
 
-    /// Connects to the nodes and checks them; see [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
+    /// Connects to the nodes and checks them; see
+    /// [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
     pub fn check_nodes(&self) -> Result<(), Error> {
         let redsync = self.redsync.clone();
         self.thread.wait_for(async move { redsync.check_nodes().await })

@@ -45,10 +45,12 @@ impl Redsync {
 
 /// # Leading
 impl Election {
-    /// Calls `work` when this candidate leads, and returns its result; see [`redsync::Election::lead`](crate::Election::lead).
+    /// Calls `work` when this candidate leads, and returns its result; see
+    /// [`redsync::Election::lead`](crate::Election::lead).
     ///
-    /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short steps, and return once the leadership is
-    /// lost. Its result is then dropped, and the candidate campaigns again. Until `work` returns, it overlaps with the next leader.
+    /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short steps, and
+    /// return once the leadership is lost. Its result is then dropped, and the candidate campaigns again.
+    /// Until `work` returns, it overlaps with the next leader.
     pub fn lead<T>(&self, mut work: impl FnMut(&Leadership, &LostSignal) -> T) -> Result<T, Error> {
         loop {
             let election = self.election.clone();
@@ -182,7 +184,8 @@ impl Observer {
         Self { observer: self.observer.every(interval), ..self }
     }
 
-    /// Waits until the answer differs from the last one; see [`redsync::inspect::Observer::next`](crate::inspect::Observer::next).
+    /// Waits until the answer differs from the last one; see
+    /// [`redsync::inspect::Observer::next`](crate::inspect::Observer::next).
     #[expect(clippy::should_implement_trait, reason = "it never ends, and its errors do not end it")]
     pub fn next(&mut self) -> Result<LeaderState, Error> {
         let mut observer = self.observer.clone();

@@ -19,7 +19,8 @@ use crate::protocol::{Fence, Instant};
 
 /// # Several locks at once
 impl Redsync {
-    /// The locks called `names`, to hold all of them at once; see [`redsync::Redsync::lock_all`](crate::Redsync::lock_all).
+    /// The locks called `names`, to hold all of them at once; see
+    /// [`redsync::Redsync::lock_all`](crate::Redsync::lock_all).
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -35,7 +36,8 @@ impl Redsync {
     }
 }
 
-/// Several locks by name, to acquire all or none. The blocking form of [`redsync::LockAll`](crate::LockAll), with the same options.
+/// Several locks by name, to acquire all or none. The blocking form of [`redsync::LockAll`](crate::LockAll),
+/// with the same options.
 #[derive(Clone)]
 pub struct LockAll<F = ()> {
     locks: AsyncLockAll<F>,
@@ -44,12 +46,14 @@ pub struct LockAll<F = ()> {
 
 /// # Running work under the locks
 impl LockAll {
-    /// Acquires all locks, calls `work`, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    /// Acquires all locks, calls `work`, and releases them; see
+    /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
         self.lock()?.run_and_release(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    /// As `run`, but returns `None` in place of waiting; see
+    /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?.map(|held| held.run_and_release(work)).transpose()
     }
@@ -57,12 +61,14 @@ impl LockAll {
 
 /// # Running work with fences
 impl LockAll<Fence> {
-    /// Acquires all locks, calls `work` with the fence of each name, and releases them; see [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    /// Acquires all locks, calls `work` with the fence of each name, and releases them; see
+    /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T) -> Result<T, Error> {
         self.lock()?.run_with_fences(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    /// As `run`, but returns `None` in place of waiting; see
+    /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
     pub fn try_run<T>(
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
@@ -73,14 +79,16 @@ impl LockAll<Fence> {
 
 /// # Getting guards
 impl<F: MaybeFence> LockAll<F> {
-    /// Acquires all locks, and waits for them as the options say; see [`redsync::LockAll::lock`](crate::LockAll::lock).
+    /// Acquires all locks, and waits for them as the options say; see
+    /// [`redsync::LockAll::lock`](crate::LockAll::lock).
     pub fn lock(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.lock().await })?;
         Ok(Guards::of(guards, &self.thread))
     }
 
-    /// Acquires all locks if they are free, and fails if one is taken; see [`redsync::LockAll::lock_now`](crate::LockAll::lock_now).
+    /// Acquires all locks if they are free, and fails if one is taken; see
+    /// [`redsync::LockAll::lock_now`](crate::LockAll::lock_now).
     pub fn lock_now(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.lock_now().await })?;
@@ -121,7 +129,8 @@ impl<F: fmt::Debug> fmt::Debug for LockAll<F> {
     }
 }
 
-/// Several held locks. The blocking form of [`redsync::Guards`](crate::Guards). Dropped guards release in the background.
+/// Several held locks. The blocking form of [`redsync::Guards`](crate::Guards). Dropped guards release in the
+/// background.
 #[must_use = "guards that are dropped release their locks"]
 pub struct Guards<F = ()> {
     /// In the order of their names.
@@ -135,12 +144,13 @@ impl<F> Guards<F> {
         Self { guards: guards.into_vec().into_iter().map(held).collect() }
     }
 
-    /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns. A closure cannot be interrupted:
-    /// see [`Guard::run`].
+    /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns. A closure
+    /// cannot be interrupted: see [`Guard::run`].
     ///
     /// # Errors
     ///
-    /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case, the result of `work` is dropped.
+    /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case, the result
+    /// of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.lost().run(work)
     }

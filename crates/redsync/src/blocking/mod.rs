@@ -1,10 +1,11 @@
-//! The same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`], [`LockAll`] and [`Guards`].
+//! The same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`], [`LockAll`] and
+//! [`Guards`].
 //!
-//! One thread runs the connections and the background work. A call sends its request to that thread and waits. Calls work
-//! anywhere. Inside an async runtime, they block the thread that calls them.
+//! One thread runs the connections and the background work. A call sends its request to that thread and
+//! waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.
 //!
-//! Each method has the errors of the async method that it links to. It also fails with [`Error::Runtime`] if redsync's thread has
-//! ended, or if it is called on that thread.
+//! Each method has the errors of the async method that it links to. It also fails with [`Error::Runtime`] if
+//! redsync's thread has ended, or if it is called on that thread.
 //!
 //! ```
 //! use redsync::blocking::Redsync;
@@ -59,10 +60,11 @@ use crate::primitives::stop::Stop;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 use crate::redsync::Redsync as AsyncRedsync;
 
-/// Locks on one node, or on several independent nodes. The blocking form of [`redsync::Redsync`](crate::Redsync).
+/// Locks on one node, or on several independent nodes. The blocking form of
+/// [`redsync::Redsync`](crate::Redsync).
 ///
-/// It is cheap to clone. After the last clone, mutex and guard are dropped, the thread finishes its work, for up to a second,
-/// and ends.
+/// It is cheap to clone. After the last clone, mutex and guard are dropped, the thread finishes its work, for
+/// up to a second, and ends.
 #[derive(Clone)]
 pub struct Redsync {
     redsync: AsyncRedsync,
@@ -87,7 +89,8 @@ impl Redsync {
 
 /// # Inspecting locks and nodes
 impl Redsync {
-    /// Reads the state of a lock without taking it; see [`redsync::Redsync::inspect`](crate::Redsync::inspect).
+    /// Reads the state of a lock without taking it; see
+    /// [`redsync::Redsync::inspect`](crate::Redsync::inspect).
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
         self.thread.wait_for(async move { redsync.inspect(name).await })
@@ -139,7 +142,8 @@ pub struct Mutex<F = ()> {
 
 /// # Running work under the lock
 impl Mutex {
-    /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
+    /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the work's result
+    /// even if the release fails.
     ///
     /// # Errors
     ///
@@ -148,11 +152,13 @@ impl Mutex {
         self.lock()?.run_and_release(work)
     }
 
-    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
+    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does not call
+    /// `work`.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?.map(|guard| guard.run_and_release(work)).transpose()
     }
@@ -160,29 +166,34 @@ impl Mutex {
 
 /// # Getting a guard
 impl<F: MaybeFence> Mutex<F> {
-    /// Acquires the lock, and waits for it as the options say; see [`redsync::Mutex::lock`](crate::Mutex::lock).
+    /// Acquires the lock, and waits for it as the options say; see
+    /// [`redsync::Mutex::lock`](crate::Mutex::lock).
     pub fn lock(&self) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock().await })
     }
 
-    /// Acquires the lock if it is free, and fails if it is taken; see [`redsync::Mutex::lock_now`](crate::Mutex::lock_now).
+    /// Acquires the lock if it is free, and fails if it is taken; see
+    /// [`redsync::Mutex::lock_now`](crate::Mutex::lock_now).
     pub fn lock_now(&self) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock_now().await })
     }
 
-    /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop the caller**; see
-    /// [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer [`try_run`](Mutex::try_run) or [`lock_now`](Mutex::lock_now).
+    /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop the
+    /// caller**; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer [`try_run`](Mutex::try_run)
+    /// or [`lock_now`](Mutex::lock_now).
     pub fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let mutex = self.mutex.clone();
         let guard = self.thread.wait_for(async move { mutex.try_lock().await })?;
         Ok(guard.map(|guard| Guard::of(guard, &self.thread)))
     }
 
-    /// Acquires the lock, unless `cancel` completes first; see [`redsync::Mutex::lock_unless`](crate::Mutex::lock_unless).
+    /// Acquires the lock, unless `cancel` completes first; see
+    /// [`redsync::Mutex::lock_unless`](crate::Mutex::lock_unless).
     ///
-    /// Redsync's thread polls `cancel`. To cancel from another thread, await the receiver of a `tokio::sync::oneshot` channel in it.
+    /// Redsync's thread polls `cancel`. To cancel from another thread, await the receiver of a
+    /// `tokio::sync::oneshot` channel in it.
     pub fn lock_unless(&self, cancel: impl Future<Output = ()> + Send + 'static) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock_unless(cancel).await })
@@ -199,7 +210,8 @@ impl Mutex {
 
 /// # Running work with a fence
 impl Mutex<Fence> {
-    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the work's result even if the release fails.
+    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the
+    /// work's result even if the release fails.
     ///
     /// # Errors
     ///
@@ -214,7 +226,8 @@ impl Mutex<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     pub fn try_run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<Option<T>, Error> {
         let Some(guard) = self.try_lock()? else { return Ok(None) };
         let fence = guard.fence();
@@ -262,7 +275,8 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Ending another client's lock
 impl Mutex {
-    /// Asks a holder to release the lock; see [`redsync::Mutex::request_release`](crate::Mutex::request_release).
+    /// Asks a holder to release the lock; see
+    /// [`redsync::Mutex::request_release`](crate::Mutex::request_release).
     pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
         let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
         self.thread.wait_for(async move { mutex.request_release(&holder, &reason).await })
@@ -290,7 +304,8 @@ impl<F: fmt::Debug> fmt::Debug for Mutex<F> {
     }
 }
 
-/// A held lock. The blocking form of [`redsync::Guard`](crate::Guard). A dropped guard releases in the background.
+/// A held lock. The blocking form of [`redsync::Guard`](crate::Guard). A dropped guard releases in the
+/// background.
 #[must_use = "a guard that is dropped releases its lock"]
 pub struct Guard<F = ()> {
     // Dropped in this order: the guard's release needs the thread.
@@ -299,7 +314,8 @@ pub struct Guard<F = ()> {
 }
 
 impl<F> Guard<F> {
-    /// Records the calling thread as the owner of `guard`, so that redsync detects it if this thread waits for the same lock again.
+    /// Records the calling thread as the owner of `guard`, so that redsync detects it if this thread waits
+    /// for the same lock again.
     fn of(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
         guard.state().belongs_to(Caller::this_thread());
         Self { guard, thread: Arc::clone(thread) }
@@ -308,12 +324,13 @@ impl<F> Guard<F> {
 
 /// # Working and releasing
 impl<F> Guard<F> {
-    /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns. The blocking form of
-    /// [`redsync::Guard::run`](crate::Guard::run).
+    /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns. The
+    /// blocking form of [`redsync::Guard::run`](crate::Guard::run).
     ///
-    /// **A closure cannot be interrupted.** If the lock is lost, `work` goes on until it checks the [`LostSignal`] that it gets.
-    /// Call [`check`](LostSignal::check) before each critical step: it takes less than a microsecond. Give each request that may
-    /// block a timeout below [`remaining`](Guard::remaining).
+    /// **A closure cannot be interrupted.** If the lock is lost, `work` goes on until it checks the
+    /// [`LostSignal`] that it gets. Call [`check`](LostSignal::check) before each critical step: it takes
+    /// less than a microsecond. Give each request that may block a timeout below
+    /// [`remaining`](Guard::remaining).
     ///
     /// ```
     /// use redsync::Lost;
@@ -340,8 +357,8 @@ impl<F> Guard<F> {
     ///
     /// # Errors
     ///
-    /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case, the result of `work` is
-    /// dropped.
+    /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case, the
+    /// result of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.lost().run(work)
     }
@@ -369,16 +386,17 @@ impl Guard<Fence> {
 
 /// # Watching for a loss
 impl<F> Guard<F> {
-    /// A future that completes when the guard is no longer exclusive; see [`redsync::Guard::lost`](crate::Guard::lost).
+    /// A future that completes when the guard is no longer exclusive; see
+    /// [`redsync::Guard::lost`](crate::Guard::lost).
     ///
-    /// Any executor can poll it. Without an executor, use
-    /// [`run`](Guard::run), check [`is_valid`](Guard::is_valid) before each critical step, or set [`on_lost`](Mutex::on_lost).
+    /// Any executor can poll it. Without an executor, use [`run`](Guard::run), check
+    /// [`is_valid`](Guard::is_valid) before each critical step, or set [`on_lost`](Mutex::on_lost).
     pub fn lost(&self) -> LostSignal {
         self.guard.lost()
     }
 
-    /// A future that completes when the guard is at risk; see [`redsync::Guard::at_risk`](crate::Guard::at_risk). Any
-    /// executor can poll it.
+    /// A future that completes when the guard is at risk; see
+    /// [`redsync::Guard::at_risk`](crate::Guard::at_risk). Any executor can poll it.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
         self.guard.at_risk()
     }
@@ -419,7 +437,8 @@ impl<F> Guard<F> {
         self.extend_by(self.guard.state().config.timing.expiry.as_duration())
     }
 
-    /// Extends or shortens the lock to `expiry` from now on; see [`redsync::Guard::extend_by`](crate::Guard::extend_by).
+    /// Extends or shortens the lock to `expiry` from now on; see
+    /// [`redsync::Guard::extend_by`](crate::Guard::extend_by).
     pub fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
         self.thread.wait_for(reconnect_and_extend(self.guard.state(), Expiry::new(expiry)?))
     }
@@ -430,7 +449,8 @@ impl<F> Guard<F> {
     /// Waits up to `within` for a request to release the lock, and returns `None` if there is none; see
     /// [`redsync::Guard::release_requested`](crate::Guard::release_requested).
     ///
-    /// A request lasts for a minute, so a holder can check between two steps of its work. `within` must cover a round trip to the nodes.
+    /// A request lasts for a minute, so a holder can check between two steps of its work. `within` must cover
+    /// a round trip to the nodes.
     pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
         self.wait_up_to(within, release_requested(self.guard.state()))
     }
@@ -449,7 +469,8 @@ impl<F> Guard<F> {
         self.guard.lease()
     }
 
-    /// Ends the guard without releasing the lock; see [`redsync::Guard::into_lease`](crate::Guard::into_lease).
+    /// Ends the guard without releasing the lock; see
+    /// [`redsync::Guard::into_lease`](crate::Guard::into_lease).
     pub fn into_lease(self) -> Lease {
         self.guard.into_lease()
     }

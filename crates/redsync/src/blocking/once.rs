@@ -11,7 +11,8 @@ use crate::primitives::once::{
     Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, PendingRecord, Turn as AsyncTurn,
 };
 
-/// A job that runs once at each scheduled time or in each period, over all machines. The blocking form of [`redsync::Once`](crate::Once).
+/// A job that runs once at each scheduled time or in each period, over all machines. The blocking form of
+/// [`redsync::Once`](crate::Once).
 ///
 /// ```
 /// use std::time::Duration;
@@ -41,7 +42,8 @@ impl Redsync {
         Once { once: self.redsync.once_at(name, schedule), thread: Arc::clone(&self.thread) }
     }
 
-    /// The job called `name`, which runs once in each `period`; see [`redsync::Redsync::once`](crate::Redsync::once).
+    /// The job called `name`, which runs once in each `period`; see
+    /// [`redsync::Redsync::once`](crate::Redsync::once).
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once { once: self.redsync.once(name, period), thread: Arc::clone(&self.thread) }
     }
@@ -78,7 +80,8 @@ impl Once {
         }
     }
 
-    /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see [`redsync::Once::run`](crate::Once::run).
+    /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see
+    /// [`redsync::Once::run`](crate::Once::run).
     ///
     /// The work's error is inside the `Option`. `run(work)?.transpose()?` keeps it.
     pub fn run<T, E>(
@@ -112,7 +115,8 @@ impl Once {
         self.thread.wait_for(async move { once.is_done().await })
     }
 
-    /// Returns the last run, if it keeps the job from being due; see [`redsync::Once::last_run`](crate::Once::last_run).
+    /// Returns the last run, if it keeps the job from being due; see
+    /// [`redsync::Once::last_run`](crate::Once::last_run).
     pub fn last_run(&self) -> Result<Option<LastRun>, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.last_run().await })
@@ -126,7 +130,8 @@ impl Once {
         Self { once: self.once.at_most_once(), ..self }
     }
 
-    /// What to do if the nodes cannot say whether the job has run; see [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
+    /// What to do if the nodes cannot say whether the job has run; see
+    /// [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
     pub fn run_if_unknown(self, runs: bool) -> Self {
         Self { once: self.once.run_if_unknown(runs), ..self }
     }
@@ -149,13 +154,15 @@ impl Once {
         Ok(call.map(|call| JobCall { call, thread: Arc::clone(&self.thread) }))
     }
 
-    /// Returns the time that the job is due for, or `None` if it has run; see [`redsync::Once::scheduled`](crate::Once::scheduled).
+    /// Returns the time that the job is due for, or `None` if it has run; see
+    /// [`redsync::Once::scheduled`](crate::Once::scheduled).
     pub fn scheduled(&self) -> Result<Option<Duration>, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.scheduled().await })
     }
 
-    /// As [`begin`](Once::begin), under a lock that the caller holds; see [`redsync::Once::begin_under`](crate::Once::begin_under).
+    /// As [`begin`](Once::begin), under a lock that the caller holds; see
+    /// [`redsync::Once::begin_under`](crate::Once::begin_under).
     pub fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
         let (once, Guard { guard, thread }) = (self.once.clone(), guard);
         let turn = self.thread.wait_for(async move { once.begin_under(guard, came_in).await })?;
@@ -172,14 +179,16 @@ pub struct JobCall {
 }
 
 impl JobCall {
-    /// The second half of [`Once::begin`], under the job's lock; see [`redsync::JobCall::begin_under`](crate::JobCall::begin_under).
+    /// The second half of [`Once::begin`], under the job's lock; see
+    /// [`redsync::JobCall::begin_under`](crate::JobCall::begin_under).
     pub fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
         let Guard { guard, thread } = guard;
         let turn = self.thread.wait_for(self.call.begin_under(guard))?;
         Ok(turn.map(|turn| Turn::of(turn, &thread)))
     }
 
-    /// True if a run is recorded that makes this call needless; see [`redsync::JobCall::is_done`](crate::JobCall::is_done).
+    /// True if a run is recorded that makes this call needless; see
+    /// [`redsync::JobCall::is_done`](crate::JobCall::is_done).
     pub fn is_done(&self) -> Result<bool, Error> {
         let call = self.call.copy();
         self.thread.wait_for(async move { call.is_done().await })
@@ -208,7 +217,8 @@ impl Turn {
         self.guard.run(work)
     }
 
-    /// Records that the job has run, and releases the lock; see [`redsync::Turn::finish`](crate::Turn::finish).
+    /// Records that the job has run, and releases the lock; see
+    /// [`redsync::Turn::finish`](crate::Turn::finish).
     pub fn finish(self) -> Result<(), Error> {
         let (guard, record) = self.split();
         record()?;
@@ -223,7 +233,8 @@ impl Turn {
         self.record.scheduled
     }
 
-    /// Why the caller has the turn although the job may have run; see [`redsync::Turn::guess`](crate::Turn::guess).
+    /// Why the caller has the turn although the job may have run; see
+    /// [`redsync::Turn::guess`](crate::Turn::guess).
     pub const fn guess(&self) -> Option<Guess> {
         self.record.guess
     }
@@ -241,7 +252,8 @@ impl Turn {
         self.guard
     }
 
-    /// Takes the turn apart: its lock, and a function that records the job as done; see [`redsync::Turn::split`](crate::Turn::split).
+    /// Takes the turn apart: its lock, and a function that records the job as done; see
+    /// [`redsync::Turn::split`](crate::Turn::split).
     pub fn split(self) -> (Guard, impl FnOnce() -> Result<(), Error> + Send) {
         let Self { guard, record } = self;
         let thread = Arc::clone(&guard.thread);

@@ -2,7 +2,8 @@
 
 use super::{Mutex, Redsync};
 
-/// A lock that many readers hold at once, or one writer alone. The blocking form of [`redsync::RwMutex`](crate::RwMutex).
+/// A lock that many readers hold at once, or one writer alone. The blocking form of
+/// [`redsync::RwMutex`](crate::RwMutex).
 #[derive(Clone, Debug)]
 pub struct RwMutex {
     mutex: Mutex,
@@ -10,7 +11,8 @@ pub struct RwMutex {
 
 /// # Read-write locks
 impl Redsync {
-    /// The lock called `name`, for readers and writers; see [`redsync::Redsync::rw_mutex`](crate::Redsync::rw_mutex).
+    /// The lock called `name`, for readers and writers; see
+    /// [`redsync::Redsync::rw_mutex`](crate::Redsync::rw_mutex).
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
         RwMutex { mutex: self.mutex(name) }
     }

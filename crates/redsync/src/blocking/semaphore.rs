@@ -29,7 +29,8 @@ pub struct Semaphore<F = ()> {
 
 /// # Semaphores
 impl Redsync {
-    /// The semaphore called `name`, with 1 to 256 `slots`; see [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
+    /// The semaphore called `name`, with 1 to 256 `slots`; see
+    /// [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
         Semaphore { semaphore: self.redsync.semaphore(name, slots), thread: Arc::clone(&self.thread) }
     }
@@ -37,12 +38,14 @@ impl Redsync {
 
 /// # Running work in a slot
 impl Semaphore {
-    /// Waits for a permit, calls `work`, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    /// Waits for a permit, calls `work`, and releases it; see
+    /// [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
         self.acquire()?.guards.run_and_release(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    /// As `run`, but returns `None` in place of waiting; see
+    /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_acquire()?.map(|held| held.guards.run_and_release(work)).transpose()
     }
@@ -50,12 +53,14 @@ impl Semaphore {
 
 /// # Running work with a fence
 impl Semaphore<Fence> {
-    /// Waits for a permit, calls `work` with its slot and fence, and releases it; see [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    /// Waits for a permit, calls `work` with its slot and fence, and releases it; see
+    /// [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
         self.acquire()?.run_with_fence(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    /// As `run`, but returns `None` in place of waiting; see
+    /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_acquire()?.map(|held| held.run_with_fence(work)).transpose()
     }
@@ -68,19 +73,22 @@ impl<F: MaybeFence> Semaphore<F> {
         self.acquire_many(1)
     }
 
-    /// Acquires a permit if a slot is free, and fails if none is; see [`redsync::Semaphore::acquire_now`](crate::Semaphore::acquire_now).
+    /// Acquires a permit if a slot is free, and fails if none is; see
+    /// [`redsync::Semaphore::acquire_now`](crate::Semaphore::acquire_now).
     pub fn acquire_now(&self) -> Result<Permit<F>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.acquire_now().await })?;
         Ok(self.held(permit))
     }
 
-    /// Acquires a permit if a slot is free; see [`redsync::Semaphore::try_acquire`](crate::Semaphore::try_acquire).
+    /// Acquires a permit if a slot is free; see
+    /// [`redsync::Semaphore::try_acquire`](crate::Semaphore::try_acquire).
     pub fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
         self.try_acquire_many(1)
     }
 
-    /// Waits for `permits` permits, all or none; see [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
+    /// Waits for `permits` permits, all or none; see
+    /// [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
     pub fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.acquire_many(permits).await })?;
@@ -98,7 +106,8 @@ impl<F: MaybeFence> Semaphore<F> {
 
 /// # Fencing
 impl Semaphore {
-    /// The same semaphore, with a [`Fence`] for each slot; see [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
+    /// The same semaphore, with a [`Fence`] for each slot; see
+    /// [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
     pub fn fenced(self) -> Semaphore<Fence> {
         Semaphore { semaphore: self.semaphore.fenced(), thread: self.thread }
     }
@@ -121,8 +130,8 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 }
 
-/// One or more slots of a [`Semaphore`]. The blocking form of [`redsync::Permit`](crate::Permit). A dropped permit ends in the
-/// background.
+/// One or more slots of a [`Semaphore`]. The blocking form of [`redsync::Permit`](crate::Permit). A dropped
+/// permit ends in the background.
 #[derive(Debug)]
 #[must_use = "a permit that is dropped ends"]
 pub struct Permit<F = ()> {
@@ -131,7 +140,8 @@ pub struct Permit<F = ()> {
 
 /// # Working and releasing
 impl<F> Permit<F> {
-    /// Runs `work` on this thread if the permit is valid, and checks again when `work` returns; see [`Guards::run`].
+    /// Runs `work` on this thread if the permit is valid, and checks again when `work` returns; see
+    /// [`Guards::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.guards.run(work)
     }
@@ -161,7 +171,8 @@ impl<F> Permit<F> {
 
 /// # Fencing
 impl Permit<Fence> {
-    /// The fence of each slot, with the slot's number; see [`redsync::Permit::fences`](crate::Permit::fences).
+    /// The fence of each slot, with the slot's number; see
+    /// [`redsync::Permit::fences`](crate::Permit::fences).
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
         self.guards.iter().filter_map(fence)

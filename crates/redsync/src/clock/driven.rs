@@ -10,8 +10,8 @@ use super::{Clock, Sleep, Sleeper, Sleepers};
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
-/// A clock that stands still until a test [advances](DrivenClock::advance) it, so an hour takes microseconds. Clones share
-/// one time.
+/// A clock that stands still until a test [advances](DrivenClock::advance) it, so an hour takes microseconds.
+/// Clones share one time.
 #[derive(Clone, Debug, Default)]
 pub struct DrivenClock {
     state: Arc<Mutex<Driven>>,

@@ -10,15 +10,17 @@ use crate::protocol::Instant;
 
 /// The clock of a tokio runtime, for tests with paused time, such as `#[tokio::test(start_paused = true)]`.
 ///
-/// An async client uses this clock automatically if it is built while time is paused, and each of its nodes is the URL `memory:` or
-/// a [`MemoryNode::new`](crate::node::MemoryNode::new). If the test wraps its nodes or pauses time later, pass the clock to both
-/// [`Builder::clock`](crate::Builder::clock) and [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock).
+/// An async client uses this clock automatically if it is built while time is paused, and each of its nodes
+/// is the URL `memory:` or a [`MemoryNode::new`](crate::node::MemoryNode::new). If the test wraps its nodes
+/// or pauses time later, pass the clock to both [`Builder::clock`](crate::Builder::clock) and
+/// [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock).
 ///
-/// A node keeps the time of its first client, and later clients follow it. Three kinds of client cannot: a blocking one, one with an
-/// explicit clock, and one that also has nodes on real time. Do not add them to a node on paused time, or two may hold one lock.
+/// A node keeps the time of its first client, and later clients follow it. Three kinds of client cannot: a
+/// blocking one, one with an explicit clock, and one that also has nodes on real time. Do not add them to a
+/// node on paused time, or two may hold one lock.
 ///
-/// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count the time that the machine is
-/// suspended. Its sleeps need a runtime with timers.
+/// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count the time
+/// that the machine is suspended. Its sleeps need a runtime with timers.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {

@@ -8,12 +8,13 @@ use crate::sys;
 
 /// The machine's monotonic clock, which counts suspended time.
 ///
-/// `CLOCK_BOOTTIME` on Linux and Android, `CLOCK_MONOTONIC_RAW` on macOS, and the performance counter on Windows. Rust's
-/// [`std::time::Instant`] stops during suspend on Linux and macOS: a lock judged by it looks valid after its expiry. Other systems
-/// use `CLOCK_MONOTONIC`. On FreeBSD that stops too, so do not suspend a machine that holds locks there.
+/// `CLOCK_BOOTTIME` on Linux and Android, `CLOCK_MONOTONIC_RAW` on macOS, and the performance counter on
+/// Windows. Rust's [`std::time::Instant`] stops during suspend on Linux and macOS: a lock judged by it looks
+/// valid after its expiry. Other systems use `CLOCK_MONOTONIC`. On FreeBSD that stops too, so do not suspend
+/// a machine that holds locks there.
 ///
-/// One thread of the process wakes sleepers, so they need no timers of a runtime. After a resume it does so at once on Linux and
-/// Android, and within 200 ms elsewhere.
+/// One thread of the process wakes sleepers, so they need no timers of a runtime. After a resume it does so
+/// at once on Linux and Android, and within 200 ms elsewhere.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -36,8 +37,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// Sleeps by the runtime's timers, which stop while the machine is suspended. So it sleeps in short slices, and ends at
-/// most one slice late after a resume.
+/// Sleeps by the runtime's timers, which stop while the machine is suspended. So it sleeps in short slices,
+/// and ends at most one slice late after a resume.
 async fn in_slices(deadline: Instant) {
     const SLICE: Duration = Duration::from_secs(1);
     loop {
@@ -51,9 +52,10 @@ async fn in_slices(deadline: Instant) {
 
 /// Wakes sleepers by a timer that counts suspended time.
 ///
-/// The timers of async runtimes stop while the machine is suspended: a sleep with a minute left still has a minute left
-/// after the resume. But a client must notice a lost lock as soon as the machine resumes. So one thread of the process
-/// waits on the system's `Timer`, which fires at the resume if its deadline passed during the suspend.
+/// The timers of async runtimes stop while the machine is suspended: a sleep with a minute left still has a
+/// minute left after the resume. But a client must notice a lost lock as soon as the machine resumes. So one
+/// thread of the process waits on the system's `Timer`, which fires at the resume if its deadline passed
+/// during the suspend.
 mod alarm {
     use std::future::Future;
     use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,12 +76,14 @@ mod alarm {
 
     struct State {
         sleepers: Sleepers,
-        /// When the timer fires. That may be earlier than necessary, because a sleeper that is dropped does not set it again.
+        /// When the timer fires. That may be earlier than necessary, because a sleeper that is dropped does
+        /// not set it again.
         set_for: Instant,
     }
 
     impl Alarm {
-        /// The process's alarm, which starts at the first call. `None` if the system gives no timer or no thread.
+        /// The process's alarm, which starts at the first call. `None` if the system gives no timer or no
+        /// thread.
         pub(super) fn of_this_process() -> Option<&'static Self> {
             static ALARM: PerProcess<Option<&'static Alarm>> = PerProcess::new();
             *ALARM.get_or_init(|| Self::start().ok())

@@ -89,8 +89,8 @@ impl Engine {
         patience.get(self.quorum.majority() - 1).map_or(Duration::ZERO, |own| settings.timeout().min(*own))
     }
 
-    /// Connects for a try, if that is necessary. Returns true if the try uses connections from before, which the
-    /// network may have dropped in silence.
+    /// Connects for a try, if that is necessary. Returns true if the try uses connections from before, which
+    /// the network may have dropped in silence.
     pub(crate) async fn connect_for_try(&self, settings: &Settings, limit: TryLimit) -> Result<bool, Error> {
         if self.is_connected(Some(&settings.name)) {
             return Ok(true);
@@ -100,8 +100,8 @@ impl Engine {
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
     }
 
-    /// True if a request has failed with `error` because its connections were dead, and new ones are open now.
-    /// The caller may then repeat it.
+    /// True if a request has failed with `error` because its connections were dead, and new ones are open
+    /// now. The caller may then repeat it.
     pub(crate) async fn has_reconnected(&self, settings: &Settings, limit: TryLimit, error: &Error) -> bool {
         let Error::NoQuorum { nodes, .. } = error else { return false };
         let is_connected = || self.is_connected(Some(&settings.name));

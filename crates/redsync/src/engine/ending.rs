@@ -1,12 +1,13 @@
 //! When the lock of a dropped guard ends, and in which runtime its release runs (protocol §8).
 //!
-//! Work that is cut off may leave threads behind, such as those of `spawn_blocking` and `tokio::fs`. Tokio does
-//! not tell when they are done, but `main` returns only after them. So there are three rules:
+//! Work that is cut off may leave threads behind, such as those of `spawn_blocking` and `tokio::fs`. Tokio
+//! does not tell when they are done, but `main` returns only after them. So there are three rules:
 //!
 //! 1. After work that has ended, and for a guard that the program drops, the release is sent at once.
 //! 2. After work that was cut off, it is sent after [`CUT_OFF_GRACE`]. If the runtime closes first, or has
 //!    dropped the guard itself, the release waits for the exit of the process.
-//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, that lock is left to expire.
+//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, that lock is left to
+//!    expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,8 +76,8 @@ impl TokenState {
         hold.run(work, on_outcome);
     }
 
-    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an expiry. Nothing waits
-    /// for this, and it ends with the runtime.
+    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an expiry. Nothing
+    /// waits for this, and it ends with the runtime.
     fn hand_over_at(self: &Arc<Self>, opens: Instant) {
         let state = Arc::clone(self);
         self.engine.tasks.run_uncounted(async move {

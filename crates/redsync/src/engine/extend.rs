@@ -150,8 +150,8 @@ impl TokenState {
 
     /// Retakes the lease on nodes that lost it, or were out of reach.
     ///
-    /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases. So a retaken lease adds a vote,
-    /// and never stands in for a lost one.
+    /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases. So a
+    /// retaken lease adds a vote, and never stands in for a lost one.
     async fn repair(self: Arc<Self>, config: AttemptConfig) {
         if !self.is_valid() {
             return;

@@ -17,7 +17,8 @@ use crate::protocol::{Fence, Fenced, Proposal};
 impl TokenState {
     /// Raises the counters of a majority to `number`, within `at_most`.
     ///
-    /// SAFETY RULE (protocol §9): the client raises counters by extending, which a node does for the holder only.
+    /// SAFETY RULE (protocol §9): the client raises counters by extending, which a node does for the holder
+    /// only.
     pub(crate) async fn raise_counters(
         self: &Arc<Self>,
         course: &mut Course,

@@ -177,7 +177,8 @@ mod tests {
     fn a_ticket_is_what_the_wall_clock_shows_as_long_as_the_nodes_can_agree() {
         let node_clocks = NodeClocks::new(1);
         node_clocks.record_reply(0, at(1_000), at(3_000), 50_000);
-        // The node's clock showed 50,000 at some time from 1,000 to 3,000; at 10,000 it shows 57,000 to 59,000.
+        // The node's clock showed 50,000 at some time from 1,000 to 3,000; at 10,000 it shows 57,000 to
+        // 59,000.
         assert_eq!(node_clocks.corrected(58_000, at(10_000), Duration::ZERO), 58_000);
         assert_eq!(node_clocks.corrected(10, at(10_000), Duration::ZERO), 57_000, "a clock that is behind");
         assert_eq!(node_clocks.corrected(1_000_000, at(10_000), Duration::ZERO), 59_000, "one that is ahead");

@@ -125,8 +125,8 @@ impl Waiter {
 
     /// Records that the caller has the lock.
     ///
-    /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a delayed push would make it
-    /// release a held lock.
+    /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a delayed
+    /// push would make it release a held lock.
     pub(crate) fn acquired(mut self) {
         self.keeps_token = true;
     }
@@ -210,7 +210,8 @@ impl Drop for FirstRequests {
     }
 }
 
-/// Polls all requests until at least one completes, and removes those that did. Never completes if there are none.
+/// Polls all requests until at least one completes, and removes those that did. Never completes if there are
+/// none.
 async fn next_reply(pending: &mut Vec<(usize, PendingReply)>) {
     poll_fn(|context| {
         let before = pending.len();
@@ -738,7 +739,8 @@ impl TokenState {
         !self.lock().leases.minority(now).is_empty()
     }
 
-    /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the client must send it to.
+    /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the client must
+    /// send it to.
     pub(crate) fn yield_minority(&self) -> Option<(RequestNumber, Vec<usize>)> {
         let now = self.engine.clock.now();
         self.lock().leases.yield_minority(self.config.term(), now)

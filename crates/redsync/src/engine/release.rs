@@ -53,8 +53,8 @@ impl TokenState {
         self.abandon();
     }
 
-    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes did not have
-    /// its leases, only this shows the loss.
+    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes did not
+    /// have its leases, only this shows the loss.
     pub(crate) fn report_release(&self, released: &Result<(), Error>) {
         if let Err(error @ (Error::Taken { .. } | Error::AlreadyExpired { .. })) = released {
             let expected_until = self.lock().expected_until;
@@ -121,8 +121,8 @@ impl TokenState {
         })
     }
 
-    /// Sends the release again while some node may have the token: the node may have been out of reach, or an older request may
-    /// arrive late. Stops when the last lease has expired.
+    /// Sends the release again while some node may have the token: the node may have been out of reach, or an
+    /// older request may arrive late. Stops when the last lease has expired.
     pub(crate) async fn retry_release(self: &Arc<Self>) {
         // Returns if no node may have the token, or if other tasks are already releasing it.
         if !self.lock().leases.is_to_be_released() {
@@ -170,9 +170,9 @@ impl TokenState {
         });
     }
 
-    /// Ends the guard, and returns a [`MinimumHold`] if `hold_at_least` has not passed yet, or if the lock must
-    /// stay `closed_until` a later time. Otherwise, or if the client does not hold the lock, the caller must
-    /// release in the usual way.
+    /// Ends the guard, and returns a [`MinimumHold`] if `hold_at_least` has not passed yet, or if the lock
+    /// must stay `closed_until` a later time. Otherwise, or if the client does not hold the lock, the caller
+    /// must release in the usual way.
     pub(crate) fn begin_minimum_hold(self: &Arc<Self>, closed_until: Option<Instant>) -> Option<MinimumHold> {
         let least = self.config.options().hold_at_least;
         let until = least.map(|least| self.held_since() + least).max(closed_until)?;
@@ -294,7 +294,8 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         match &self.hold {
             None => state.retry_release().await,
             Some(hold) if hold.may_be_overtaken => {
-                // A renewal that a node applies late would set the lease to the usual expiry, which may end too early.
+                // A renewal that a node applies late would set the lease to the usual expiry, which may end
+                // too early.
                 let clock = &state.engine.clock;
                 clock.sleep_until(clock.now() + state.config.timing.timeout).await;
                 hold.send().finish().await;
@@ -336,7 +337,8 @@ impl MinimumHold {
         let rest = self.until.saturating_since(engine.clock.now()) + ROUND_UP;
         let mut config = state.config.clone();
         let claim = &mut config.claim;
-        // SAFETY RULE (protocol §10): no holder trusts these leases. So they may last longer than `max_expiry`.
+        // SAFETY RULE (protocol §10): no holder trusts these leases. So they may last longer than
+        // `max_expiry`.
         claim.expiry = Expiry::new(rest).unwrap_or(claim.expiry);
         if let Some(proposal) = &mut claim.fence {
             proposal.retention = proposal.retention.max(rest);

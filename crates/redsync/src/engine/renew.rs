@@ -94,7 +94,8 @@ impl TokenState {
         inner.renewal.renew_at = is_renewed.then_some(at);
     }
 
-    /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would not prolong the guard.
+    /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would not
+    /// prolong the guard.
     fn capped_expiry(&self, Inner { leases, renewal, .. }: &Inner, now: Instant) -> Option<Expiry> {
         let Some(max_hold) = self.config.options().max_hold else { return Some(renewal.expiry) };
         let left = (renewal.since + max_hold).saturating_since(now);
@@ -113,7 +114,8 @@ impl TokenState {
     /// records it as in flight.
     pub(crate) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner { leases, renewal, .. } = &mut *self.lock();
-        // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result of a request.
+        // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result of a
+        // request.
         let Some(end) = leases.valid_until().filter(|end| now < *end) else { return Due::Loss };
         // Without this cap, a guard with an expiry of a few milliseconds would be renewed in a busy loop.
         let early = early.min(end.saturating_since(now) / 16);
@@ -196,7 +198,8 @@ impl TokenState {
         self.wake_loss_waiters();
     }
 
-    /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost) reports it as the cause.
+    /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost) reports it
+    /// as the cause.
     pub(super) fn record_extension(&self, result: &Result<(), Error>) {
         // The loss is not its own cause.
         if let Err(Error::Lost(_)) = result {
@@ -420,7 +423,8 @@ struct Renewal {
 }
 
 impl Renewal {
-    /// Extends the leases. If that fails, it releases nothing, and the guard is renewed again while it is valid.
+    /// Extends the leases. If that fails, it releases nothing, and the guard is renewed again while it is
+    /// valid.
     async fn run(mut self) {
         let state = Arc::clone(&self.state);
         if state.engine.may_fail_over() {

@@ -267,5 +267,6 @@ impl Drop for Task {
     }
 }
 
-/// Deadlines that are this close are served together. That saves wake-ups, and the requests share their writes.
+/// Deadlines that are this close are served together. That saves wake-ups, and the requests share their
+/// writes.
 const COALESCE_WINDOW: Duration = Duration::from_millis(5);

@@ -52,7 +52,8 @@ pub(super) struct Inner {
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
     pub(super) loss_wakers: LossWakers,
-    /// Set while nodes may push grants for this token. It keeps their listeners alive, also without a `Redsync`.
+    /// Set while nodes may push grants for this token. It keeps their listeners alive, also without a
+    /// `Redsync`.
     pub(super) waiters: Option<Arc<Waiters>>,
 }
 
@@ -126,7 +127,8 @@ impl TokenState {
         self.lock().leases.standing(now)
     }
 
-    /// Returns how long the client holds the lock unless it extends its leases; zero if it does not hold the lock.
+    /// Returns how long the client holds the lock unless it extends its leases; zero if it does not hold the
+    /// lock.
     pub(crate) fn remaining(&self) -> Duration {
         let now = self.engine.clock.now();
         let leases = &mut self.lock().leases;

@@ -170,8 +170,8 @@ impl Attempt {
         error
     }
 
-    /// True if the request has missed the quorum because connections were dead, and new ones are open now. The caller may then drop
-    /// this attempt, and try again with a new token.
+    /// True if the request has missed the quorum because connections were dead, and new ones are open now.
+    /// The caller may then drop this attempt, and try again with a new token.
     pub(crate) async fn has_reconnected(&self) -> bool {
         let (Some(Err(error)), state) = (&self.result, self.state()) else { return false };
         Box::pin(state.engine.has_reconnected(&state.config.settings, self.limit, error)).await
@@ -619,7 +619,8 @@ pub(crate) async fn poll(
 /// Corrects the error of a wait that ended at its limit.
 ///
 /// The limit may have cut the last request's time-out below a node's usual round trip. Such a node does not
-/// count as failed if it is connected and has replied before. Without these time-outs, "no quorum" may turn into "taken".
+/// count as failed if it is connected and has replied before. Without these time-outs, "no quorum" may turn
+/// into "taken".
 pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
     let Error::NoQuorum { name: Some(name), operation, total, nodes, .. } = error else { return error };
     let timeout = settings.timeout();

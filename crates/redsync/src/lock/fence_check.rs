@@ -1,4 +1,5 @@
-//! The resource's side of fencing, for a resource within one process. Two atomic counters keep the largest fences seen.
+//! The resource's side of fencing, for a resource within one process. Two atomic counters keep the largest
+//! fences seen.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,10 +12,10 @@ use crate::protocol::Fence;
 /// The check is lock-free and may be used from any number of threads. It keeps nothing beyond the process; a
 /// resource that outlives it restores the [stored fence](FenceCheck::resumed_at).
 ///
-/// The check and the write are not atomic. A write may be delayed after its check, and a later holder's write may overtake it. If
-/// that can happen, compare the fences in the write itself: under the resource's own lock, in the thread that owns it, or in the
-/// database statement. `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. The example `paused_holder` shows
-/// a late write that is refused.
+/// The check and the write are not atomic. A write may be delayed after its check, and a later holder's write
+/// may overtake it. If that can happen, compare the fences in the write itself: under the resource's own
+/// lock, in the thread that owns it, or in the database statement. `docs/fencing.md` in the repository has
+/// recipes for SQL, Redis and HTTP. The example `paused_holder` shows a late write that is refused.
 ///
 /// ```
 /// use redsync::{Fence, FenceCheck};
@@ -29,7 +30,8 @@ use crate::protocol::Fence;
 #[derive(Debug, Default)]
 pub struct FenceCheck {
     highest: AtomicU64,
-    /// The largest fence of a holder that may have written. Readers of an [`RwMutex`](crate::RwMutex) may have larger ones.
+    /// The largest fence of a holder that may have written. Readers of an [`RwMutex`](crate::RwMutex) may
+    /// have larger ones.
     written: AtomicU64,
 }
 
@@ -61,8 +63,9 @@ impl FenceCheck {
         }
     }
 
-    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fence if it is the largest. Readers that
-    /// hold the lock together may have different fences, so only a writer's fence can make a reader stale.
+    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fence if it is the
+    /// largest. Readers that hold the lock together may have different fences, so only a writer's fence can
+    /// make a reader stale.
     ///
     /// # Errors
     ///

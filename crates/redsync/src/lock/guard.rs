@@ -1,7 +1,8 @@
 //! A held lock.
 //!
-//! A guard is a handle on the engine's `TokenState`, which does the renewal, extension and release. An attempt creates its guard
-//! before it holds the lock, so that a cancelled attempt also releases its leases on drop.
+//! A guard is a handle on the engine's `TokenState`, which does the renewal, extension and release. An
+//! attempt creates its guard before it holds the lock, so that a cancelled attempt also releases its leases
+//! on drop.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -29,21 +30,23 @@ use crate::lock::release_request::{ReleaseRequest, release_requested};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 
-/// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until it is dropped.
+/// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until it is
+/// dropped.
 ///
-/// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes on time, by the local
-/// clock, even if all servers hang. Loss is final: lock again to go on.
+/// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes on time,
+/// by the local clock, even if all servers hang. Loss is final: lock again to go on.
 ///
-/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped guard releases in the
-/// background, without blocking. [`into_lease`](Guard::into_lease) hands the lock to another process instead.
+/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped guard releases
+/// in the background, without blocking. [`into_lease`](Guard::into_lease) hands the lock to another process
+/// instead.
 ///
-/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A current-thread runtime
-/// that only runs inside short `block_on` calls renews nothing in between. Use a multi-thread runtime there, or
-/// `redsync::blocking`.
+/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A current-thread
+/// runtime that only runs inside short `block_on` calls renews nothing in between. Use a multi-thread runtime
+/// there, or `redsync::blocking`.
 ///
-/// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`. [`run`](Guard::run) the work under
-/// the guard, or check [`is_valid`](Guard::is_valid) before each critical step. For certainty, let the resource compare
-/// [fences](crate::Mutex::fenced).
+/// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`.
+/// [`run`](Guard::run) the work under the guard, or check [`is_valid`](Guard::is_valid) before each critical
+/// step. For certainty, let the resource compare [fences](crate::Mutex::fenced).
 ///
 /// `Guard` is the guard of a lock without fences. `Guard<Fence>` also has [`fence`](Guard::fence).
 #[must_use = "a guard that is dropped releases its lock"]
@@ -54,7 +57,8 @@ pub struct Guard<F = ()> {
     logs_release: bool,
     /// True if no work can run when this is dropped: it is being unlocked, or the work's own thread has it.
     has_work_ended: bool,
-    /// When the caller's `lock` call began. This can be earlier than the token, because a waiter draws a new one for each attempt.
+    /// When the caller's `lock` call began. This can be earlier than the token, because a waiter draws a new
+    /// one for each attempt.
     pub(crate) requested_at: Instant,
     fence: F,
 }
@@ -72,8 +76,8 @@ impl Guard {
         }
     }
 
-    /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if that is longer. Healthy nodes
-    /// reply in that time; the release on the others continues in the background.
+    /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if that is
+    /// longer. Healthy nodes reply in that time; the release on the others continues in the background.
     pub(crate) async fn undo_within(mut self, at_most: Duration) {
         let clock = &*self.state.engine.clock;
         let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
@@ -118,8 +122,9 @@ impl<F> Guard<F> {
 impl<F> Guard<F> {
     /// Runs `work` while the guard is exclusive, and drops it when the guard is lost.
     ///
-    /// The guard checks the clock before each poll of `work`. After the process or the machine was suspended for too long,
-    /// `work` is therefore not polled again. It cannot be interrupted between two of its own await points.
+    /// The guard checks the clock before each poll of `work`. After the process or the machine was suspended
+    /// for too long, `work` is therefore not polled again. It cannot be interrupted between two of its own
+    /// await points.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -176,19 +181,20 @@ impl<F> Guard<F> {
         Ok(output)
     }
 
-    /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is then not reported as
-    /// waiting for itself.
+    /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is
+    /// then not reported as waiting for itself.
     pub(crate) fn move_to_thread(&mut self) -> ThreadAtWork {
         self.has_work_ended = true;
         self.state.belongs_to(Caller::NONE);
         ThreadAtWork::under(self.state())
     }
 
-    /// Releases the lock. An error means that the lock had already ended, or that too few nodes confirmed the release. Go's
-    /// redsync: `Mutex.Unlock`.
+    /// Releases the lock. An error means that the lock had already ended, or that too few nodes confirmed the
+    /// release. Go's redsync: `Mutex.Unlock`.
     ///
-    /// Completes as soon as a majority of nodes has released. A background task retries on the others until their leases expire.
-    /// A program that is about to exit can wait for that with [`Redsync::drain`](crate::Redsync::drain).
+    /// Completes as soon as a majority of nodes has released. A background task retries on the others until
+    /// their leases expire. A program that is about to exit can wait for that with
+    /// [`Redsync::drain`](crate::Redsync::drain).
     ///
     /// # Errors
     ///
@@ -250,11 +256,11 @@ impl<F> Guard<F> {
 
 /// # Fencing
 impl Guard<Fence> {
-    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the nodes keep their counters.
-    /// `docs/safety.md` in the repository says what holds if they do not.
+    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the nodes keep
+    /// their counters. `docs/safety.md` in the repository says what holds if they do not.
     ///
-    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it has seen.
-    /// Extending and renewing keep the fence.
+    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it
+    /// has seen. Extending and renewing keep the fence.
     pub const fn fence(&self) -> Fence {
         self.fence
     }
@@ -264,7 +270,8 @@ impl Guard<Fence> {
 impl<F> Guard<F> {
     /// A future that completes when the guard is no longer exclusive: when it is lost, released or handed on.
     ///
-    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and awaited in any task.
+    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and
+    /// awaited in any task.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -282,13 +289,14 @@ impl<F> Guard<F> {
         LostSignal::new(Arc::clone(&self.state))
     }
 
-    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last renewal has failed.
-    /// That leaves time to stop cleanly, to save state or to finish a step.
+    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last
+    /// renewal has failed. That leaves time to stop cleanly, to save state or to finish a step.
     ///
-    /// It also completes if that much is left and no renewal will follow, because of [`renew(false)`](crate::Mutex::renew) or
-    /// [`max_hold`](crate::Mutex::max_hold), and at the latest when the guard ends. If a later renewal succeeds, a new call of
-    /// `at_risk` waits again. **Do not** use it in place of [`lost`](Guard::lost): a lock is lost without a warning if a majority
-    /// of nodes refuses its renewal, or if the machine was suspended.
+    /// It also completes if that much is left and no renewal will follow, because of
+    /// [`renew(false)`](crate::Mutex::renew) or [`max_hold`](crate::Mutex::max_hold), and at the latest when
+    /// the guard ends. If a later renewal succeeds, a new call of `at_risk` waits again. **Do not** use it in
+    /// place of [`lost`](Guard::lost): a lock is lost without a warning if a majority of nodes refuses its
+    /// renewal, or if the machine was suspended.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -319,8 +327,8 @@ impl<F> Guard<F> {
         at_risk(Arc::clone(&self.state))
     }
 
-    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once false, it stays false.
-    /// Go's redsync: `Mutex.Valid`.
+    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once false, it
+    /// stays false. Go's redsync: `Mutex.Valid`.
     pub fn is_valid(&self) -> bool {
         self.state.is_valid()
     }
@@ -330,8 +338,8 @@ impl<F> Guard<F> {
         self.state.remaining()
     }
 
-    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its [`Redsync`](crate::Redsync).
-    /// Each renewal moves it. Go's redsync: `Mutex.Until`.
+    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its
+    /// [`Redsync`](crate::Redsync). Each renewal moves it. Go's redsync: `Mutex.Until`.
     pub fn valid_until(&self) -> Instant {
         self.state.valid_until().unwrap_or_default()
     }
@@ -354,8 +362,9 @@ impl<F> Guard<F> {
 impl<F> Guard<F> {
     /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
     ///
-    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long step, or if the
-    /// lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the [`Mutex`](crate::Mutex).
+    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long
+    /// step, or if the lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the
+    /// [`Mutex`](crate::Mutex).
     ///
     /// # Errors
     ///
@@ -364,11 +373,13 @@ impl<F> Guard<F> {
     /// * [`Error::Taken`] if other clients have the lock on too many nodes.
     /// * [`Error::NoQuorum`] if too many nodes fail.
     ///
-    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be tried again.
+    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be
+    /// tried again.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever is earlier.
+    /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever
+    /// is earlier.
     pub async fn extend(&self) -> Result<(), Error> {
         self.state.reconnect().await;
         self.state.extend(self.state.config.timing.expiry).await
@@ -376,8 +387,8 @@ impl<F> Guard<F> {
 
     /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
     ///
-    /// Clients that wait for the lock know only their own expiry. Their [restart guard](crate::Mutex::restart_guard) does not
-    /// cover a longer lease on a node that restarts.
+    /// Clients that wait for the lock know only their own expiry. Their [restart
+    /// guard](crate::Mutex::restart_guard) does not cover a longer lease on a node that restarts.
     ///
     /// # Errors
     ///
@@ -395,10 +406,11 @@ impl<F> Guard<F> {
 /// # Handing the lock over
 impl<F> Guard<F> {
     /// A future that completes when another client requests the release of this lock, with
-    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder decides how to react.
+    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder decides how to
+    /// react.
     ///
-    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has ended, so await
-    /// [`lost`](Guard::lost) as well.
+    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has ended, so
+    /// await [`lost`](Guard::lost) as well.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -427,8 +439,8 @@ impl<F> Guard<F> {
             .with_lock_delay(state.config.options().lock_delay.unwrap_or_default())
     }
 
-    /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or release the lock by
-    /// this lease. Otherwise the lock expires.
+    /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or
+    /// release the lock by this lease. Otherwise the lock expires.
     pub fn into_lease(mut self) -> Lease {
         self.releases_on_drop = false;
         self.state.hand_on();
@@ -470,8 +482,8 @@ impl<F> fmt::Debug for Guard<F> {
     }
 }
 
-/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut off. Work that
-/// panics has ended.
+/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut off. Work
+/// that panics has ended.
 pub(crate) fn noting_cut_off<'a, F, W: Future>(
     guards: &'a [Guard<F>],
     mut running: Pin<&'a mut W>,

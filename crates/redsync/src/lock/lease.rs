@@ -1,7 +1,7 @@
 //! A held lock as a value, and its one-line text form.
 //!
-//! The format is `redsync:EXPIRY[+LOCK_DELAY][/PENDING_EXPIRY]:NAME:TOKEN[:FENCE]`. Times are in milliseconds, and name and token
-//! are percent-encoded.
+//! The format is `redsync:EXPIRY[+LOCK_DELAY][/PENDING_EXPIRY]:NAME:TOKEN[:FENCE]`. Times are in
+//! milliseconds, and name and token are percent-encoded.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +12,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use crate::node::Claim;
 use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 
-/// A held lock as a value, to hand to another process. Any process with the lease can [adopt](crate::Mutex::adopt), extend and
-/// release the lock, on any machine.
+/// A held lock as a value, to hand to another process. Any process with the lease can
+/// [adopt](crate::Mutex::adopt), extend and release the lock, on any machine.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -30,12 +30,14 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A lease has no end time, because clocks of different machines cannot be compared. Adopting asks the nodes whether the lock is
-/// still held. Only one process should use a lease at a time. Keep it secret from those who must not release the lock.
+/// A lease has no end time, because clocks of different machines cannot be compared. Adopting asks the nodes
+/// whether the lock is still held. Only one process should use a lease at a time. Keep it secret from those
+/// who must not release the lock.
 ///
-/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without blanks or shell characters, such as
-/// `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It has the expiry in milliseconds (and the lock delay, as in `8000+5000`), the name, the
-/// token, and the fence if there is one. The feature `serde` uses the same line.
+/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without blanks or shell characters, such
+/// as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It has the expiry in milliseconds (and the lock delay, as
+/// in `8000+5000`), the name, the token, and the fence if there is one. The feature `serde` uses the same
+/// line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     name: LockName,
@@ -43,8 +45,8 @@ pub struct Lease {
     expiry: Expiry,
     /// How much longer the nodes keep the lease if the holder loses the lock.
     lock_delay: Duration,
-    /// The expiry in a request that was unanswered when the guard ended. A node may still apply that request after those of the
-    /// adopting process. So that process must not trust its lease for longer than this.
+    /// The expiry in a request that was unanswered when the guard ended. A node may still apply that request
+    /// after those of the adopting process. So that process must not trust its lease for longer than this.
     pending_expiry: Option<Expiry>,
     fence: Option<Fence>,
 }
@@ -70,7 +72,8 @@ impl Lease {
         }
     }
 
-    /// The lease of a lock that another library acquired. The token is the value of the key. Go's redsync: `WithValue`.
+    /// The lease of a lock that another library acquired. The token is the value of the key. Go's redsync:
+    /// `WithValue`.
     ///
     /// # Errors
     ///
@@ -189,7 +192,8 @@ impl FromStr for Lease {
         let pending_expiry =
             pending_expiry.map(|text| Expiry::new(number(text)?).map_err(invalid)).transpose()?;
         let lock_delay = lock_delay.map_or(Ok(Duration::ZERO), number)?;
-        // The message does not quote the text: if a colon in the name was not encoded, this part is the secret token.
+        // The message does not quote the text: if a colon in the name was not encoded, this part is the
+        // secret token.
         let no_fence = |_| refuse("its last part, the fence, is not a number from 1 to 2^53 - 1");
         let fence = fence.map(str::parse).transpose().map_err(no_fence)?;
         Ok(Self { lock_delay, pending_expiry, fence, ..lease })

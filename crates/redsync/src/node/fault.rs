@@ -1,7 +1,7 @@
 //! The error of one request to one node.
 //!
-//! The client needs two facts from it. [`Applied`] says whether the request may have to be undone. [`Remedy`] says that
-//! trying again is useless until a person changes something.
+//! The client needs two facts from it. [`Applied`] says whether the request may have to be undone. [`Remedy`]
+//! says that trying again is useless until a person changes something.
 
 use std::error::Error;
 use std::fmt;
@@ -49,7 +49,8 @@ impl FaultKind {
 /// What a person has to change before the node works. Waiting does not help.
 ///
 /// A call that waits for a lock fails at once if so many nodes need a remedy that the others are no majority.
-/// [`Error::remedy`](crate::Error::remedy) then names the remedy. A guard that holds its lock keeps trying to renew it.
+/// [`Error::remedy`](crate::Error::remedy) then names the remedy. A guard that holds its lock keeps trying to
+/// renew it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {
@@ -82,11 +83,11 @@ impl Remedy {
     }
 }
 
-/// Why a request to a node failed. Says whether the node may have applied the request, and keeps the cause for
-/// [`source`](Error::source).
+/// Why a request to a node failed. Says whether the node may have applied the request, and keeps the cause
+/// for [`source`](Error::source).
 ///
-/// The message may quote the node. It is safe to print on a terminal: one line without control characters, of at most
-/// [`MESSAGE_CHARS`](NodeFault::MESSAGE_CHARS) characters.
+/// The message may quote the node. It is safe to print on a terminal: one line without control characters, of
+/// at most [`MESSAGE_CHARS`](NodeFault::MESSAGE_CHARS) characters.
 #[derive(Clone, Debug)]
 pub struct NodeFault {
     applied: Applied,
@@ -192,17 +193,18 @@ impl NodeFault {
         Self { message: clean(&format!("{self}{words}"), Self::MESSAGE_CHARS).into(), ..self }
     }
 
-    /// Marks an extension that failed only because other servers may still grant the lock, for at most `left` from now.
+    /// Marks an extension that failed only because other servers may still grant the lock, for at most `left`
+    /// from now.
     #[cfg(feature = "redis")]
     pub(crate) fn with_rivals_for(self, left: Duration) -> Self {
         Self { rivals_for: u32::try_from(left.as_micros().div_ceil(1_000)).ok(), ..self }
     }
 
-    /// For how much longer other servers, such as a former primary, may grant the lock instead of this node. `None` if
-    /// the node does not promise a limit.
+    /// For how much longer other servers, such as a former primary, may grant the lock instead of this node.
+    /// `None` if the node does not promise a limit.
     ///
-    /// After that time, no grant to another client counts until the failed extension would have expired. This holds
-    /// only if the extension's expiry is at most `max_expiry`.
+    /// After that time, no grant to another client counts until the failed extension would have expired. This
+    /// holds only if the extension's expiry is at most `max_expiry`.
     pub(crate) fn rivals_for(&self) -> Option<Duration> {
         self.rivals_for.map(|millis| Duration::from_millis(millis.into()))
     }

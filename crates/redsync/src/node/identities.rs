@@ -1,7 +1,7 @@
 //! Ensures that a store that is listed twice has only one vote.
 //!
-//! [`Redsync::check_nodes`](crate::Redsync::check_nodes) requests each node's identity, but does not wait for hung
-//! nodes. From then on, a node votes once its identity is known and differs from all others.
+//! [`Redsync::check_nodes`](crate::Redsync::check_nodes) requests each node's identity, but does not wait for
+//! hung nodes. From then on, a node votes once its identity is known and differs from all others.
 
 use std::fmt;
 use std::future::ready;
@@ -41,7 +41,8 @@ impl Identities {
         }
     }
 
-    /// Suspends the votes of all nodes whose identity is unknown. Call this before requesting their identities.
+    /// Suspends the votes of all nodes whose identity is unknown. Call this before requesting their
+    /// identities.
     pub(crate) fn suspend_unknown(&self) {
         let known = self.known.lock();
         for (index, state) in self.states.iter().enumerate() {
@@ -89,8 +90,8 @@ impl Voter {
         Self { node, index, identities }
     }
 
-    /// Returns `answer` if the node may vote. If its identity is unknown, requests it at the same time. `grants` is
-    /// true if an answer grants the lease.
+    /// Returns `answer` if the node may vote. If its identity is unknown, requests it at the same time.
+    /// `grants` is true if an answer grants the lease.
     fn if_voter<'a, T: Send + 'a>(
         &'a self,
         answer: impl FnOnce() -> Answer<'a, T>,
@@ -121,8 +122,8 @@ impl Voter {
                 None => Ok(()),
                 Some(_) => Err(self.duplicate()),
             },
-            // A node that permanently refuses to return its identity may vote. After a temporary refusal, the next
-            // request tries again.
+            // A node that permanently refuses to return its identity may vote. After a temporary refusal, the
+            // next request tries again.
             Err(fault) if fault.kind() == FaultKind::Refused && !is_temporary(&fault) => {
                 self.identities.states[self.index].store(VOTES, Ordering::Relaxed);
                 Ok(())

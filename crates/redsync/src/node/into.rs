@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use super::Node;
 
-/// One node, or several, as [`Redsync::new`](crate::Redsync::new) and [`Builder::nodes`](crate::Builder::nodes) take them:
+/// One node, or several, as [`Redsync::new`](crate::Redsync::new) and
+/// [`Builder::nodes`](crate::Builder::nodes) take them:
 ///
 /// * a value of a type that is a [`Node`], or an `Arc` of one;
 /// * an `Arc<dyn Node>`;
 /// * an array or a `Vec` of these.
 ///
-/// For nodes of different types, call [`Builder::nodes`](crate::Builder::nodes) once for each type. Nothing else needs
-/// to implement this trait.
+/// For nodes of different types, call [`Builder::nodes`](crate::Builder::nodes) once for each type. Nothing
+/// else needs to implement this trait.
 ///
-/// A pool or client of deadpool, bb8 or fred is not a node. Pass its URL to [`Redsync::connect`](crate::Redsync::connect).
+/// A pool or client of deadpool, bb8 or fred is not a node. Pass its URL to
+/// [`Redsync::connect`](crate::Redsync::connect).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a node that redsync can lock on",
     label = "not a node",

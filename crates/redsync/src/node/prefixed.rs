@@ -1,7 +1,8 @@
 //! A wrapper around a node that applies the client's key prefix.
 //!
-//! It adds the prefix to the name in each request, and strips it from each name that the node returns or pushes. The
-//! rest of the client and its callers only see names without the prefix, so no name can get it twice.
+//! It adds the prefix to the name in each request, and strips it from each name that the node returns or
+//! pushes. The rest of the client and its callers only see names without the prefix, so no name can get it
+//! twice.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -41,7 +42,8 @@ impl Prefix {
             .or_else(|_| Pattern::new(format!("{escaped}*")))
     }
 
-    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the prefix has one.
+    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the prefix has
+    /// one.
     fn semaphore_pattern(&self) -> Result<Pattern, InvalidOption> {
         let escaped = self.escaped();
         Pattern::new(match LockName::new(&self.0)?.has_hash_tag() {
@@ -113,8 +115,8 @@ impl Node for Prefixed {
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
         let Some(name) = name else { return self.node.connecting(None) };
         let key = self.key(name).ok()?;
-        // The node's future borrows the key. So this call only checks for a connection, and the block below, which owns
-        // the key, repeats it.
+        // The node's future borrows the key. So this call only checks for a connection, and the block below,
+        // which owns the key, repeats it.
         drop(self.node.connecting(Some(&key))?);
         Some(Box::pin(async move {
             let Some(connecting) = self.node.connecting(Some(&key)) else { return Ok(()) };

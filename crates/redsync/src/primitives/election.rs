@@ -1,5 +1,5 @@
-//! Leader election on top of an exclusive lock. The holder is the leader, its fence is the term, and its owner label identifies
-//! it to others.
+//! Leader election on top of an exclusive lock. The holder is the leader, its fence is the term, and its
+//! owner label identifies it to others.
 //!
 //! So an election needs no keys or requests of its own. `observer` polls the lock to learn who leads.
 
@@ -18,10 +18,11 @@ use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
-/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate leads at a time, within the [limits](#limits) below.
+/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate
+/// leads at a time, within the [limits](#limits) below.
 ///
-/// [`lead`](Election::lead) runs the leader's work whenever this process leads. With [`observe`](Election::observe), any process
-/// can learn who leads, without taking part.
+/// [`lead`](Election::lead) runs the leader's work whenever this process leads. With
+/// [`observe`](Election::observe), any process can learn who leads, without taking part.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -37,22 +38,25 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128 bytes without blanks.
+/// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128 bytes
+/// without blanks.
 ///
-/// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the same options. Do not use the
-/// name for other work: its holder would count as the leader.
+/// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the
+/// same options. Do not use the name for other work: its holder would count as the leader.
 ///
 /// **Do not** elect a leader to divide work: take a lock for each part instead.
 ///
 /// # Limits
 ///
-/// Do not rely on an election alone to protect data. Let the resource compare [terms](Leadership::term), because two
-/// processes can act as the leader in these cases:
+/// Do not rely on an election alone to protect data. Let the resource compare [terms](Leadership::term),
+/// because two processes can act as the leader in these cases:
 ///
 /// * A leader is paused, and resumes after its term. It can still write before it notices the loss.
-/// * A single server restarts and forgets the leader. A new candidate can then lead beside the old leader, until that one's next
-///   renewal. The [`restart_guard`](Election::restart_guard) prevents this. With one server, turn it on yourself.
-/// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without redsync's knowledge.
+/// * A single server restarts and forgets the leader. A new candidate can then lead beside the old leader,
+///   until that one's next renewal. The [`restart_guard`](Election::restart_guard) prevents this. With one
+///   server, turn it on yourself.
+/// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without redsync's
+///   knowledge.
 ///
 /// `docs/safety.md` in the repository has all limits of a lock.
 #[derive(Clone, Debug)]
@@ -77,31 +81,34 @@ impl Election {
 
     /// Does `work` while this candidate leads, and returns its result.
     ///
-    /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then starts anew, in a new term. So
-    /// the start and the end of `work` serve as the "elected" and "deposed" callbacks, and always come in pairs. When `work`
-    /// returns, the next candidate leads.
+    /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then starts
+    /// anew, in a new term. So the start and the end of `work` serve as the "elected" and "deposed"
+    /// callbacks, and always come in pairs. When `work` returns, the next candidate leads.
     ///
-    /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has returned or was dropped. If
-    /// the lock is lost, the nodes keep the lease a little longer than the leader trusts it. This has three limits:
+    /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has
+    /// returned or was dropped. If the lock is lost, the nodes keep the lease a little longer than the leader
+    /// trusts it. This has three limits:
     ///
-    /// * `work` cannot be interrupted between two of its own await points. Blocking code goes on after the term. Check
-    ///   [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
-    /// * Tasks that `work` has spawned do not end with it. Own them in a [`JoinSet`](tokio::task::JoinSet), which ends them when it is
-    ///   dropped. A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or the lock is lost.
-    /// * A single server that restarts without its data forgets the leader, who learns that at its next renewal. Candidates that
-    ///   were waiting hold back for one expiry. One that arrives first after the restart does not, unless the
-    ///   [`restart_guard`](Election::restart_guard) is on.
+    /// * `work` cannot be interrupted between two of its own await points. Blocking code goes on after the
+    ///   term. Check [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
+    /// * Tasks that `work` has spawned do not end with it. Own them in a [`JoinSet`](tokio::task::JoinSet),
+    ///   which ends them when it is dropped. A task that keeps a clone of the leadership keeps the lock, too,
+    ///   until it drops the clone or the lock is lost.
+    /// * A single server that restarts without its data forgets the leader, who learns that at its next
+    ///   renewal. Candidates that were waiting hold back for one expiry. One that arrives first after the
+    ///   restart does not, unless the [`restart_guard`](Election::restart_guard) is on.
     ///
     /// An outage of the nodes does not end the call: the candidate tries again until a majority answers.
     ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. So [`Error::NoQuorum`] means that an operator must fix
-    /// something first; see [`Error::remedy`].
+    /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. So [`Error::NoQuorum`] means that an
+    /// operator must fix something first; see [`Error::remedy`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run) does.
+    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run)
+    /// does.
     pub async fn lead<W: Future>(
         &self,
         mut work: impl FnMut(Arc<Leadership>) -> W,
@@ -116,7 +123,8 @@ impl Election {
     /// As [`lead`](Election::lead), until `stop` completes. A campaign then ends at once. A leader keeps its
     /// lock until `work` returns, and [`Leadership::stop_requested`] tells the work to finish.
     ///
-    /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its work was done.
+    /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its work was
+    /// done.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -190,7 +198,8 @@ impl Election {
 
     /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
     ///
-    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by default.
+    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by
+    /// default.
     ///
     /// # Errors
     ///
@@ -239,9 +248,11 @@ pub struct Leadership {
 
 /// # While leading
 impl Leadership {
-    /// The number of this term. It is larger than that of every earlier leader; see [`Guard::fence`](crate::Guard::fence).
+    /// The number of this term. It is larger than that of every earlier leader; see
+    /// [`Guard::fence`](crate::Guard::fence).
     ///
-    /// Send it to each resource that the leader changes. A resource that compares terms can reject the late write of a former leader.
+    /// Send it to each resource that the leader changes. A resource that compares terms can reject the late
+    /// write of a former leader.
     pub const fn term(&self) -> Fence {
         self.guard.fence()
     }
@@ -268,8 +279,8 @@ impl Leadership {
         Ok(output)
     }
 
-    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost), and how long it
-    /// [lasts](crate::Guard::remaining).
+    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost), and how
+    /// long it [lasts](crate::Guard::remaining).
     pub const fn guard(&self) -> &Guard<Fence> {
         &self.guard
     }
@@ -277,7 +288,8 @@ impl Leadership {
 
 /// # After `campaign`
 impl Leadership {
-    /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see [`Guard::run`](crate::Guard::run).
+    /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see
+    /// [`Guard::run`](crate::Guard::run).
     ///
     /// # Errors
     ///

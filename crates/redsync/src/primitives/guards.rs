@@ -1,6 +1,7 @@
 //! Several held locks that act as one: the result of `lock_all`, and the content of a semaphore's permit.
 //!
-//! Each method applies the method of `Guard` to all locks and combines the results. Locks are released in reverse order.
+//! Each method applies the method of `Guard` to all locks and combines the results. Locks are released in
+//! reverse order.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,16 +25,18 @@ use crate::lock::release_request::ReleaseRequest;
 use crate::protocol::{Fence, Instant};
 pub(crate) use crate::sync::join_all;
 
-/// Several held locks. They are exclusive together until [`valid_until`](Guards::valid_until), and renew themselves until they are
-/// dropped. [`Redsync::lock_all`](crate::Redsync::lock_all) returns them.
+/// Several held locks. They are exclusive together until [`valid_until`](Guards::valid_until), and renew
+/// themselves until they are dropped. [`Redsync::lock_all`](crate::Redsync::lock_all) returns them.
 ///
-/// **Loss.** If one of the locks is lost, the guards are no longer valid. [`lost`](Guards::lost) then completes, and says which lock
-/// it was. The other locks stay held until the guards are dropped.
+/// **Loss.** If one of the locks is lost, the guards are no longer valid. [`lost`](Guards::lost) then
+/// completes, and says which lock it was. The other locks stay held until the guards are dropped.
 ///
-/// **Release.** [`unlock`](Guards::unlock) releases all locks and reports how it went. Dropped guards release in the background.
+/// **Release.** [`unlock`](Guards::unlock) releases all locks and reports how it went. Dropped guards release
+/// in the background.
 ///
-/// **One lock.** [`get`](Guards::get) and [`iter`](Guards::iter) give the [`Guard`] of each lock, with its token, its lease and its
-/// fence. Each lock has a fence of its own: send each resource the fence of its own lock.
+/// **One lock.** [`get`](Guards::get) and [`iter`](Guards::iter) give the [`Guard`] of each lock, with its
+/// token, its lease and its fence. Each lock has a fence of its own: send each resource the fence of its own
+/// lock.
 #[must_use = "guards that are dropped release their locks"]
 pub struct Guards<F = ()> {
     /// In the order of their names.
@@ -62,8 +65,8 @@ impl Guards {
         guards.map(Guards::of)
     }
 
-    /// Extends the locks periodically while the caller waits for further locks. Does nothing if renewal is on and has no
-    /// `max_hold`. Never returns.
+    /// Extends the locks periodically while the caller waits for further locks. Does nothing if renewal is on
+    /// and has no `max_hold`. Never returns.
     pub(crate) async fn extend_while_waiting(&self) -> Infallible {
         let renews = |state: &Arc<TokenState>| {
             state.config.options().renew && state.config.options().max_hold.is_none()
@@ -97,7 +100,8 @@ impl<F> Guards<F> {
         Self { guards }
     }
 
-    /// A future that completes when another client requests the release of one of the locks. See [`Guard::release_requested`].
+    /// A future that completes when another client requests the release of one of the locks. See
+    /// [`Guard::release_requested`].
     pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
         any(self.iter().map(Guard::release_requested).collect())
     }
@@ -165,7 +169,8 @@ impl<F> Guards<F> {
     }
 }
 
-/// Generates the methods that async and blocking `Guards` share. `Guard` and `Guards` refer to the types of the calling module.
+/// Generates the methods that async and blocking `Guards` share. `Guard` and `Guards` refer to the types of
+/// the calling module.
 macro_rules! guards_methods {
     () => {
         impl<F> Guards<F> {
@@ -189,7 +194,8 @@ macro_rules! guards_methods {
                 self.iter().map(Guard::valid_until).min().unwrap_or_default()
             }
 
-            /// True if all locks are exclusive now. It compares the local clock and sends no request. Once false, it stays false.
+            /// True if all locks are exclusive now. It compares the local clock and sends no request. Once
+            /// false, it stays false.
             pub fn is_valid(&self) -> bool {
                 self.iter().all(Guard::is_valid)
             }
@@ -199,7 +205,8 @@ macro_rules! guards_methods {
                 self.iter().map(Guard::remaining).min().unwrap_or_default()
             }
 
-            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`] says which. See [`Guard::lost`].
+            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`] says
+            /// which. See [`Guard::lost`].
             pub fn lost(&self) -> LostSignals {
                 self.iter().map(Guard::lost).collect()
             }
@@ -209,8 +216,8 @@ macro_rules! guards_methods {
                 any(self.iter().map(Guard::at_risk).collect())
             }
 
-            /// Ends the guards without releasing the locks, and returns their leases in the order of the names. See
-            /// [`Guard::into_lease`].
+            /// Ends the guards without releasing the locks, and returns their leases in the order of the
+            /// names. See [`Guard::into_lease`].
             pub fn into_leases(self) -> Vec<Lease> {
                 self.into_vec().into_iter().map(Guard::into_lease).collect()
             }
@@ -228,7 +235,8 @@ macro_rules! guards_methods {
             }
         }
 
-        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the fences.
+        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the
+        /// fences.
         impl From<Guards<Fence>> for Guards {
             fn from(guards: Guards<Fence>) -> Self {
                 Self { guards: guards.into_vec().into_iter().map(Guard::from).collect() }
@@ -251,7 +259,8 @@ macro_rules! guards_methods {
             }
         }
 
-        /// Releases the locks in reverse order of their names, so that a waiter that gets an earlier lock finds the later ones free.
+        /// Releases the locks in reverse order of their names, so that a waiter that gets an earlier lock
+        /// finds the later ones free.
         impl<F> Drop for Guards<F> {
             fn drop(&mut self) {
                 while self.guards.pop().is_some() {}
@@ -324,7 +333,8 @@ impl Future for LostSignals {
     }
 }
 
-/// Picks the most informative of several endings: a loss before a release, and one with a known cause before one without.
+/// Picks the most informative of several endings: a loss before a release, and one with a known cause before
+/// one without.
 fn first_cause(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
     ended.min_by_key(|lost| (lost.was_released(), lost.cause().is_none()))
 }

@@ -1,7 +1,7 @@
 //! Acquiring several locks, all or none.
 //!
-//! A call first attempts all locks concurrently. If one is taken, it keeps those with earlier names, and queues for the rest in
-//! the order of their names. All callers use that order, so they cannot deadlock.
+//! A call first attempts all locks concurrently. If one is taken, it keeps those with earlier names, and
+//! queues for the rest in the order of their names. All callers use that order, so they cannot deadlock.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -26,8 +26,9 @@ use crate::wait::{TryLimit, Wait, WaitLimit};
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
 ///
-/// Like a [`Mutex`], it holds nothing itself. The options have the same names and apply to each lock. `max_hold` begins when the
-/// caller has all locks. `on_lost` is called once, for the first lock that is lost.
+/// Like a [`Mutex`], it holds nothing itself. The options have the same names and apply to each lock.
+/// `max_hold` begins when the caller has all locks. `on_lost` is called once, for the first lock that is
+/// lost.
 #[derive(Clone, Debug)]
 pub struct LockAll<F = ()> {
     /// One for each name, in the order of the names' bytes.
@@ -40,11 +41,12 @@ pub struct LockAll<F = ()> {
 
 /// # Several locks at once
 impl Redsync {
-    /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex); their order does not matter.
+    /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex);
+    /// their order does not matter.
     ///
-    /// Use it for work that touches several things, such as a transfer between two accounts. If you acquire the locks one by one
-    /// instead, two callers with different orders wait for each other for ever. Every caller that needs several of these locks
-    /// must use `lock_all`.
+    /// Use it for work that touches several things, such as a transfer between two accounts. If you acquire
+    /// the locks one by one instead, two callers with different orders wait for each other for ever. Every
+    /// caller that needs several of these locks must use `lock_all`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -66,31 +68,36 @@ impl Redsync {
 
 /// # Getting guards
 impl<F: MaybeFence> LockAll<F> {
-    /// Acquires all locks. If some are taken, waits for each of them in the queue; [`wait`](LockAll::wait) limits the whole call.
+    /// Acquires all locks. If some are taken, waits for each of them in the queue; [`wait`](LockAll::wait)
+    /// limits the whole call.
     ///
-    /// If all locks are free, this takes no longer than for one. Otherwise the client keeps the locks that come before the first
-    /// taken one, in the order of their names, and waits for the others in this order. So callers of `lock_all` never deadlock
-    /// with each other, whatever names they want.
+    /// If all locks are free, this takes no longer than for one. Otherwise the client keeps the locks that
+    /// come before the first taken one, in the order of their names, and waits for the others in this order.
+    /// So callers of `lock_all` never deadlock with each other, whatever names they want.
     ///
     /// # Errors
     ///
     /// * Those of [`Mutex::lock`], for the first lock that could not be acquired. All others are released.
-    /// * [`Error::WouldDeadlock`] if the caller itself has one of the locks by another guard, and the wait has no limit.
+    /// * [`Error::WouldDeadlock`] if the caller itself has one of the locks by another guard, and the wait
+    ///   has no limit.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have granted.
+    /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have
+    /// granted.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
         let locked = Box::pin(call.lock()).await;
         call.end(locked)?.fenced()
     }
 
-    /// Acquires all locks if they are free, without waiting. A taken lock is an error; see [`Mutex::lock_now`](crate::Mutex::lock_now).
+    /// Acquires all locks if they are free, without waiting. A taken lock is an error; see
+    /// [`Mutex::lock_now`](crate::Mutex::lock_now).
     ///
     /// # Errors
     ///
-    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The caller then holds none.
+    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The caller then
+    /// holds none.
     ///
     /// # Cancel safety
     ///
@@ -99,9 +106,11 @@ impl<F: MaybeFence> LockAll<F> {
         self.clone().wait(Wait::tries(1)).lock().await
     }
 
-    /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and then holds none.
+    /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and then holds
+    /// none.
     ///
-    /// **`?` alone does not stop the caller** at a taken lock. Prefer [`try_run`](LockAll::try_run) or [`lock_now`](LockAll::lock_now).
+    /// **`?` alone does not stop the caller** at a taken lock. Prefer [`try_run`](LockAll::try_run) or
+    /// [`lock_now`](LockAll::lock_now).
     ///
     /// # Errors
     ///
@@ -124,7 +133,8 @@ impl<F: MaybeFence> LockAll<F> {
 
 /// # Fencing
 impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be compared.
+    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be
+    /// compared.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -196,7 +206,8 @@ impl OrderedAcquisition {
         Ok(Self { wanted: wanted.collect(), call })
     }
 
-    /// Attempts all locks without queueing. Retries after a split vote, in which simultaneous callers each got only a part.
+    /// Attempts all locks without queueing. Retries after a split vote, in which simultaneous callers each
+    /// got only a part.
     async fn try_once(&mut self) -> Result<Guards, Error> {
         let engine = Arc::clone(&self.call.engine);
         let mut split_vote = SplitVote::begin(&engine, &self.wanted[0].settings, None);
@@ -204,7 +215,8 @@ impl OrderedAcquisition {
             let (granted, refused) = self.attempt_first(self.wanted.len()).await;
             let outlooks: Vec<_> = refused.iter().map(|(_, error)| split_vote.outlook(error)).collect();
             let Some((_, error)) = refused.into_iter().next() else { return Ok(granted) };
-            // A later caller may hold one of the names but have failed on another. It then releases its locks, and yields to this caller.
+            // A later caller may hold one of the names but have failed on another. It then releases its
+            // locks, and yields to this caller.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
@@ -219,7 +231,8 @@ impl OrderedAcquisition {
         if self.limit() == WaitLimit::Tries(1) {
             return self.try_once().await;
         }
-        // Skips the first lock that other callers in this process wait for, and all after it: an attempt would be wasted.
+        // Skips the first lock that other callers in this process wait for, and all after it: an attempt
+        // would be wasted.
         let is_contended = |wanted: &Wanted| self.call.is_contended(&wanted.settings);
         let uncontended = self.wanted.iter().position(is_contended).unwrap_or(self.wanted.len());
         let (mut held, refused) = self.attempt_first(uncontended).await;
@@ -243,7 +256,8 @@ impl OrderedAcquisition {
         }
     }
 
-    /// Attempts the first `number` locks concurrently. Returns those that it gets, and the index and error of each of the others.
+    /// Attempts the first `number` locks concurrently. Returns those that it gets, and the index and error of
+    /// each of the others.
     async fn attempt_first(&mut self, number: usize) -> (Guards, Vec<(usize, Error)>) {
         let call = &self.call;
         let attempts = self.wanted[..number].iter_mut().map(|Wanted { settings, acquiring }| {
@@ -265,7 +279,8 @@ impl OrderedAcquisition {
     async fn wait_for_the_others(&mut self, held: &mut Guards) -> Result<(), Error> {
         let mut may_have_lost = true;
         loop {
-            // After a loss, release the later locks and acquire again in order. Otherwise callers could deadlock.
+            // After a loss, release the later locks and acquire again in order. Otherwise callers could
+            // deadlock.
             if (take(&mut may_have_lost) || held.iter().len() == self.wanted.len())
                 && let Some(lost) = held.iter().position(|guard| !guard.is_valid())
             {
@@ -277,7 +292,8 @@ impl OrderedAcquisition {
             let waiting = wait_and_lock(&self.call.waiters, settings, Some(self.call.ticket), acquiring)
                 .instrument(span);
             let lost = async {
-                // Watching for a loss costs time for each held lock. With many locks it starts after a delay, so short waits skip it.
+                // Watching for a loss costs time for each held lock. With many locks it starts after a delay,
+                // so short waits skip it.
                 if kept > MAX_WATCHED_WITHOUT_DELAY {
                     let (clock, kept) = (&self.call.engine.clock, u32::try_from(kept).unwrap_or(u32::MAX));
                     clock.sleep_until(clock.now() + WATCH_DELAY * kept).await;
@@ -299,8 +315,8 @@ impl OrderedAcquisition {
         Ok(())
     }
 
-    /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The caller has the first `held`
-    /// locks, and `refused` is the error for the next one.
+    /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The caller has
+    /// the first `held` locks, and `refused` is the error for the next one.
     fn prepare_to_wait(&mut self, held: usize, refused: Option<Error>) -> Result<(), Error> {
         for Wanted { settings, acquiring } in &mut self.wanted {
             acquiring.tries = 1;
@@ -314,8 +330,8 @@ impl OrderedAcquisition {
         }
     }
 
-    /// Fails if the caller would wait without limit for a lock that it holds by another guard. Skips the first `held` locks,
-    /// which this call has acquired.
+    /// Fails if the caller would wait without limit for a lock that it holds by another guard. Skips the
+    /// first `held` locks, which this call has acquired.
     fn check_deadlock(&self, held: usize) -> Result<(), Error> {
         if self.limit() != WaitLimit::Unbounded {
             return Ok(());

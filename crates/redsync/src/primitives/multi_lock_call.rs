@@ -1,7 +1,7 @@
 //! The state of one call that acquires several locks, for `lock_all` and semaphores.
 //!
-//! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller has them all, they are
-//! renewed together.
+//! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller has them
+//! all, they are renewed together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,8 @@ pub(crate) struct MultiLockCall {
 }
 
 impl MultiLockCall {
-    /// Begins a call. Changes `options`, so that the program's `on_lost` is called once, and not before the caller has all locks.
+    /// Begins a call. Changes `options`, so that the program's `on_lost` is called once, and not before the
+    /// caller has all locks.
     pub(crate) fn begin(
         waiters: &Arc<Waiters>,
         caller: Option<Caller>,
@@ -55,8 +56,8 @@ impl MultiLockCall {
         attempt(&self.engine, settings, || self.ticket, self.limit).await
     }
 
-    /// True if the call should queue without an attempt first, because other callers in this process already wait for the lock.
-    /// False if the deadline is too near for queueing.
+    /// True if the call should queue without an attempt first, because other callers in this process already
+    /// wait for the lock. False if the deadline is too near for queueing.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
         self.waiters.is_contended(&settings.name, || self.began) && self.time_left() > settings.timeout()
     }

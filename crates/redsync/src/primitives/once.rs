@@ -1,7 +1,8 @@
 //! A job that runs once at each time of a schedule, or in each period, over all machines.
 //!
-//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if the
-//! job is due, and reads them again under the lock. `run_records` reads and writes the records on the nodes.
+//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if
+//! the job is due, and reads them again under the lock. `run_records` reads and writes the records on the
+//! nodes.
 
 #[cfg(feature = "schedule")]
 mod cron;
@@ -30,10 +31,12 @@ use crate::redsync::Redsync;
 use crate::wait::{TryLimit, Wait};
 
 /// A job that runs once at each time of a schedule, or once in each period, over all machines: what
-/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a schedule.
+/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a
+/// schedule.
 ///
-/// All machines call [`begin`](Once::begin) at about the same time, for example from cron. One of them gets a [`Turn`] and works. The
-/// others wait until it is done, and then get `None`. If it crashes or fails, the next one gets the turn.
+/// All machines call [`begin`](Once::begin) at about the same time, for example from cron. One of them gets a
+/// [`Turn`] and works. The others wait until it is done, and then get `None`. If it crashes or fails, the
+/// next one gets the turn.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -51,22 +54,24 @@ use crate::wait::{TryLimit, Wait};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No clock has to be right.
-/// All callers must use the same period: the shortest gap between two planned runs.
+/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No
+/// clock has to be right. All callers must use the same period: the shortest gap between two planned runs.
 ///
-/// A scheduler may call a little early: after a random delay, or on the day when clocks go forward. So that such a call is not
-/// skipped, a job that is called rarely is due sooner. For a daily job:
+/// A scheduler may call a little early: after a random delay, or on the day when clocks go forward. So that
+/// such a call is not skipped, a job that is called rarely is due sooner. For a daily job:
 ///
 /// | it is called | it is due again after |
 /// | --- | --- |
 /// | rarely, such as once a day | 16 hours, or two thirds of the period |
 /// | often, such as every hour | 24 hours |
 ///
-/// "Often" means that another call was skipped in the last 7 hours (precisely, 2/7 of the period). Calls in the first third of
-/// a period do not count. So a daily job that is called once a day runs every day, if random delays stay below eight hours.
+/// "Often" means that another call was skipped in the last 7 hours (precisely, 2/7 of the period). Calls in
+/// the first third of a period do not count. So a daily job that is called once a day runs every day, if
+/// random delays stay below eight hours.
 ///
-/// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job must allow that. With
-/// [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may not be done at all.
+/// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job
+/// must allow that. With [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may
+/// not be done at all.
 ///
 /// **In doubt.** Nodes that are new or have restarted may be unable to say whether the job has run.
 /// [`run_if_unknown`](Once::run_if_unknown) decides what happens then.
@@ -93,7 +98,8 @@ enum Cadence {
 impl Redsync {
     /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000 days.
     ///
-    /// The job runs under the lock of the same name. A wrong name or period is an error when the job first begins.
+    /// The job runs under the lock of the same name. A wrong name or period is an error when the job first
+    /// begins.
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once::new(self.mutex(name), Cadence::Period(period))
     }
@@ -101,11 +107,11 @@ impl Redsync {
 
 /// # Running the job
 impl Once {
-    /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`. Returns `None` if the job has
-    /// run.
+    /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`.
+    /// Returns `None` if the job has run.
     ///
-    /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the event `job failed` then reports it.
-    /// To keep the error:
+    /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the event
+    /// `job failed` then reports it. To keep the error:
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -121,7 +127,8 @@ impl Once {
     ///
     /// The lock is released after failed work, too, so the next caller gets the turn at once.
     ///
-    /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does. The next caller may then do the job again.
+    /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does. The next
+    /// caller may then do the job again.
     ///
     /// # Errors
     ///
@@ -148,8 +155,8 @@ impl Once {
     ///
     /// # Cancel safety
     ///
-    /// Once the caller has the turn, dropping the future does not stop `work`. The lock is released when it returns. The job is then not
-    /// recorded, so the next caller does it again.
+    /// Once the caller has the turn, dropping the future does not stop `work`. The lock is released when it
+    /// returns. The job is then not recorded, so the next caller does it again.
     pub async fn run_blocking<T: Send + 'static, E: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> Result<T, E> + Send + 'static,
@@ -160,16 +167,20 @@ impl Once {
         Ok(Some(output))
     }
 
-    /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller arrived.
+    /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller
+    /// arrived.
     ///
     /// # Errors
     ///
-    /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the wait ended.
-    /// * [`Error::NoQuorum`] if too few nodes can say whether the job has run: they failed, or lost their data.
+    /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the wait
+    ///   ended.
+    /// * [`Error::NoQuorum`] if too few nodes can say whether the job has run: they failed, or lost their
+    ///   data.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded as done.
+    /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded
+    /// as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
         match self.call_and_lock().await? {
             Some((call, guard, limit)) => call.turn(guard, limit).await,
@@ -177,7 +188,8 @@ impl Once {
         }
     }
 
-    /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the caller's limit.
+    /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the caller's
+    /// limit.
     async fn call_and_lock(&self) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
         let (clock, wait) = (&*self.mutex.redsync.engine.clock, &self.mutex.options.wait);
         let began = clock.now();
@@ -230,29 +242,33 @@ impl Once {
 
 /// # Job options
 impl Once {
-    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all. Default: it is recorded after
-    /// the work, and runs at least once.
+    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all.
+    /// Default: it is recorded after the work, and runs at least once.
     pub fn at_most_once(self) -> Self {
         Self { at_most_once: true, ..self }
     }
 
-    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run it, or skip it.
+    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run
+    /// it, or skip it.
     ///
-    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By default it
-    /// then runs, or with [`at_most_once`](Once::at_most_once) fails.
+    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By
+    /// default it then runs, or with [`at_most_once`](Once::at_most_once) fails.
     ///
-    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new period begins by the nodes' clocks. The job may then run again early. With
+    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new
+    /// period begins by the nodes' clocks. The job may then run again early. With
     /// [`at_most_once`](Once::at_most_once), it does not end earlier.
     ///
-    /// A node that restarted and still has the record of an earlier run counts as having kept its data. That is not enough for
-    /// [`at_most_once`](Once::at_most_once), because its last writes may be missing.
+    /// A node that restarted and still has the record of an earlier run counts as having kept its data. That
+    /// is not enough for [`at_most_once`](Once::at_most_once), because its last writes may be missing.
     pub fn run_if_unknown(self, runs: bool) -> Self {
         Self { runs_if_unknown: Some(runs), ..self }
     }
 
-    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits how long a caller waits for another one's work.
-    /// With a schedule, the default is until the next time. If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the job fails.
-    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the job would hold the lock.
+    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits
+    /// how long a caller waits for another one's work. With a schedule, the default is until the next time.
+    /// If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the
+    /// job fails. [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that
+    /// skips the job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(options);
         self
@@ -263,12 +279,13 @@ option_methods!([] Once, mutex.options);
 
 /// # For a caller that takes the job's lock itself
 impl Once {
-    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns `None` if the job has run.
+    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns
+    /// `None` if the job has run.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the lock cannot help, or if they
-    /// have not answered at the limit of the wait.
+    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the
+    /// lock cannot help, or if they have not answered at the limit of the wait.
     ///
     /// # Cancel safety
     ///
@@ -318,9 +335,11 @@ impl Once {
         inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
     }
 
-    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It takes no lock.
+    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It
+    /// takes no lock.
     ///
-    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done) checks without that effect.
+    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done) checks
+    /// without that effect.
     ///
     /// # Errors
     ///
@@ -337,11 +356,13 @@ impl Once {
         Ok(if let JobStatus::Due(due) = status { Some(due.time) } else { None })
     }
 
-    /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released if the job has run.
+    /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released
+    /// if the job has run.
     ///
-    /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`. If it returns `None`, the job
-    /// has run, and the caller needs no lock. After an error, `came_in` is `None`. A caller that waited for the lock gets no turn if the
-    /// job was not due when it began to wait. Prefer [`call`](Once::call), which also refuses at once if waiting cannot help.
+    /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`.
+    /// If it returns `None`, the job has run, and the caller needs no lock. After an error, `came_in` is
+    /// `None`. A caller that waited for the lock gets no turn if the job was not due when it began to wait.
+    /// Prefer [`call`](Once::call), which also refuses at once if waiting cannot help.
     ///
     /// # Errors
     ///
@@ -381,12 +402,14 @@ impl Once {
             let _ = guard.unlock().await;
             return Ok(None);
         };
-        // A run counts from the caller's arrival, not from its turn. Otherwise a late start could make the next period skip its run.
+        // A run counts from the caller's arrival, not from its turn. Otherwise a late start could make the
+        // next period skip its run.
         let began = arrival.at.min(records.engine.clock.now());
         if self.at_most_once {
             records.write(began).await?;
         }
-        // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock. Otherwise another caller may have run it.
+        // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock. Otherwise another
+        // caller may have run it.
         guard.lost().check()?;
         let recorded_until = self.at_most_once.then(|| match records.rule {
             Rule::Period(period) => began + period.length(),
@@ -416,7 +439,8 @@ impl Once {
         )
     }
 
-    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For the command.
+    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For the
+    /// command.
     ///
     /// # Errors
     ///
@@ -470,7 +494,8 @@ pub struct JobCall {
 }
 
 impl JobCall {
-    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the lock, if the job has run meanwhile.
+    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the lock, if
+    /// the job has run meanwhile.
     ///
     /// # Errors
     ///
@@ -510,8 +535,8 @@ impl JobCall {
 
 /// The right to do one run of a job: what [`Once::begin`] returns.
 ///
-/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the next caller gets the
-/// turn.
+/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the
+/// next caller gets the turn.
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller"]
 pub struct Turn {
@@ -538,8 +563,10 @@ impl Turn {
     ///
     /// # Errors
     ///
-    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The next caller may do it again.
-    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller may have done it too.
+    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The next caller
+    ///   may do it again.
+    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller may have
+    ///   done it too.
     ///
     /// # Cancel safety
     ///
@@ -549,7 +576,8 @@ impl Turn {
         self.guard.unlock().await
     }
 
-    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets the work's result in any case.
+    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets the
+    /// work's result in any case.
     pub(crate) async fn end(self, has_succeeded: bool) {
         let ended = if has_succeeded {
             self.finish().await
@@ -565,11 +593,12 @@ impl Turn {
 impl Turn {
     /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
     ///
-    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A caller that is slightly early,
-    /// by up to 1/11 of the period, gets the next multiple instead. So for an hourly job, each arrival from 09:55 to 10:54 gives 10:00.
+    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A caller that is
+    /// slightly early, by up to 1/11 of the period, gets the next multiple instead. So for an hourly job,
+    /// each arrival from 09:55 to 10:54 gives 10:00.
     ///
-    /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day when clocks go
-    /// forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
+    /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day
+    /// when clocks go forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
     pub fn scheduled(&self) -> Duration {
         self.record.scheduled
     }
@@ -595,8 +624,8 @@ impl Turn {
     /// Takes the turn apart: its lock, and a future that records the job as done. So the lock can move into
     /// [`Guards`](crate::Guards), for example.
     ///
-    /// Await the future after the work and before you release the lock. It has the errors and the cancel safety of
-    /// [`finish`](Turn::finish). If you drop it, nothing is recorded.
+    /// Await the future after the work and before you release the lock. It has the errors and the cancel
+    /// safety of [`finish`](Turn::finish). If you drop it, nothing is recorded.
     pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
         let Self { guard, record } = self;
         (guard, async move { record.write().await })
@@ -620,7 +649,8 @@ pub(crate) struct PendingRecord {
     began: Instant,
     pub(crate) scheduled: Duration,
     pub(crate) guess: Option<Guess>,
-    /// With `at_most_once`: until when the record that was written before the work keeps the job from being due.
+    /// With `at_most_once`: until when the record that was written before the work keeps the job from being
+    /// due.
     recorded_until: Option<Instant>,
 }
 

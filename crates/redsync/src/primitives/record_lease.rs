@@ -1,7 +1,8 @@
-//! Writing leases that record a fact instead of protecting work: a job's runs and calls, and a semaphore's capacity.
+//! Writing leases that record a fact instead of protecting work: a job's runs and calls, and a semaphore's
+//! capacity.
 //!
-//! The fact is encoded in the lease's name, token or time left. Such a lease has no guard. The client writes it to a majority of
-//! nodes, and leaves it there.
+//! The fact is encoded in the lease's name, token or time left. Such a lease has no guard. The client writes
+//! it to a majority of nodes, and leaves it there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,8 @@ impl Engine {
         })
     }
 
-    /// Waits until `on_reply` has accepted the replies of a majority. The other requests finish in the background. Errors are
-    /// reported for the lock `name`.
+    /// Waits until `on_reply` has accepted the replies of a majority. The other requests finish in the
+    /// background. Errors are reported for the lock `name`.
     pub(crate) async fn await_majority<T: Send + 'static>(
         &self,
         name: &LockName,

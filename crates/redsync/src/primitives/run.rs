@@ -10,8 +10,9 @@ use crate::protocol::Fence;
 
 /// # Running work under the locks
 impl LockAll {
-    /// Acquires all locks as [`lock`](LockAll::lock) does, [runs](Guards::run) `work` under them, and releases them. Returns the work's
-    /// result even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
+    /// Acquires all locks as [`lock`](LockAll::lock) does, [runs](Guards::run) `work` under them, and
+    /// releases them. Returns the work's result even if the release fails, as
+    /// [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -33,11 +34,13 @@ impl LockAll {
         self.lock().await?.run_and_release(work).await
     }
 
-    /// As [`run`](LockAll::run) if all locks are free. If one is taken, returns `None` at once, and `work` does not begin.
+    /// As [`run`](LockAll::run) if all locks are free. If one is taken, returns `None` at once, and `work`
+    /// does not begin.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work completes.
+    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -47,7 +50,8 @@ impl LockAll {
         guards.run_and_release(work).await.map(Some)
     }
 
-    /// As [`run`](LockAll::run), for work that blocks; see [`Mutex::run_blocking`](crate::Mutex::run_blocking).
+    /// As [`run`](LockAll::run), for work that blocks; see
+    /// [`Mutex::run_blocking`](crate::Mutex::run_blocking).
     ///
     /// # Errors
     ///
@@ -55,7 +59,8 @@ impl LockAll {
     ///
     /// # Cancel safety
     ///
-    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it returns.
+    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it
+    /// returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignals) -> T + Send + 'static,
@@ -102,7 +107,8 @@ impl LockAll<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work completes.
+    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -116,7 +122,8 @@ impl LockAll<Fence> {
         guards.run_and_release(async move { work(fences).await }).await.map(Some)
     }
 
-    /// As `run_blocking` of locks without fences, but also passes the work the fence of each lock, by the lock's name.
+    /// As `run_blocking` of locks without fences, but also passes the work the fence of each lock, by the
+    /// lock's name.
     ///
     /// # Errors
     ///
@@ -124,7 +131,8 @@ impl LockAll<Fence> {
     ///
     /// # Cancel safety
     ///
-    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it returns.
+    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it
+    /// returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T + Send + 'static,
@@ -137,8 +145,8 @@ impl LockAll<Fence> {
 
 /// # Running work in a slot
 impl Semaphore {
-    /// Waits for a permit, [runs](Permit::run) `work` under it, and releases it. Returns the work's result even if the release fails, as
-    /// [`Mutex::run`](crate::Mutex::run) does.
+    /// Waits for a permit, [runs](Permit::run) `work` under it, and releases it. Returns the work's result
+    /// even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -151,7 +159,8 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work completes.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -160,11 +169,13 @@ impl Semaphore {
         self.acquire().await?.into_guards().run_and_release(work).await
     }
 
-    /// As [`run`](Semaphore::run) if a slot is free. If all are taken, returns `None` at once, and `work` does not begin.
+    /// As [`run`](Semaphore::run) if a slot is free. If all are taken, returns `None` at once, and `work`
+    /// does not begin.
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the work completes.
+    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
@@ -174,15 +185,18 @@ impl Semaphore {
         permit.into_guards().run_and_release(work).await.map(Some)
     }
 
-    /// As [`run`](Semaphore::run), for work that blocks; see [`Mutex::run_blocking`](crate::Mutex::run_blocking).
+    /// As [`run`](Semaphore::run), for work that blocks; see
+    /// [`Mutex::run_blocking`](crate::Mutex::run_blocking).
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work returns.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it returns.
+    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it
+    /// returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignals) -> T + Send + 'static,
@@ -193,11 +207,13 @@ impl Semaphore {
 
 /// # Running work with a fence
 impl Semaphore<Fence> {
-    /// As `run` of a semaphore without fences, but passes the work its slot and that slot's fence: `run(|slot, fence| async move { … })`.
+    /// As `run` of a semaphore without fences, but passes the work its slot and that slot's fence:
+    /// `run(|slot, fence| async move { … })`.
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work completes.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -211,7 +227,8 @@ impl Semaphore<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the work completes.
+    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
@@ -225,15 +242,18 @@ impl Semaphore<Fence> {
         guards.run_and_release(async move { work(slot, fence).await }).await.map(Some)
     }
 
-    /// As `run_blocking` of a semaphore without fences, but also passes the work its slot and that slot's fence.
+    /// As `run_blocking` of a semaphore without fences, but also passes the work its slot and that slot's
+    /// fence.
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work returns.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it returns.
+    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it
+    /// returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(u32, Fence, &LostSignals) -> T + Send + 'static,

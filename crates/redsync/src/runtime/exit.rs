@@ -86,6 +86,6 @@ extern "C" fn hook() {
 
 static EXIT: PerProcess<Exit> = PerProcess::new();
 
-/// Ends the hook if its thread is stuck: a subscriber may block, and Windows starts no thread while it unloads
-/// a library.
+/// Ends the hook if its thread is stuck: a subscriber may block, and Windows starts no thread while it
+/// unloads a library.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(4);

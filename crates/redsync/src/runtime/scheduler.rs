@@ -3,8 +3,8 @@
 //!
 //! A task ends with its runtime, and stalls with it: a current-thread runtime runs only inside `block_on`. So
 //! callers check the task whenever they use redsync, and if it has ended or is overdue, they spawn a
-//! replacement in their own runtime. `docs/internals/decisions.md#background-work` says why redsync has no runtime of
-//! its own.
+//! replacement in their own runtime. `docs/internals/decisions.md#background-work` says why redsync has no
+//! runtime of its own.
 
 use std::future::{Future, pending};
 use std::sync::Arc;

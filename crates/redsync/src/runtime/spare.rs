@@ -30,8 +30,8 @@ pub(crate) fn is_spare(runtime: Id) -> bool {
     SPARE.get().and_then(Option::as_ref).is_some_and(|spare| spare.id() == runtime)
 }
 
-/// Runs a look-up of an address or a read of a file on a thread of the spare runtime's pool. The program's own
-/// pool may be full of work that needs this step to keep its locks.
+/// Runs a look-up of an address or a read of a file on a thread of the spare runtime's pool. The program's
+/// own pool may be full of work that needs this step to keep its locks.
 #[cfg(feature = "redis")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     step: impl FnOnce() -> T + Send + 'static,

@@ -20,9 +20,10 @@ use crate::sync::Mutex;
 
 /// Spawns and counts the background tasks of one [`Redsync`](crate::Redsync).
 ///
-/// Each task ends by itself, because all its requests have deadlines. `docs/internals/decisions.md#background-work` says why there
-/// is not one task for all. Spawning never blocks. Outside of a runtime, tasks go to the runtime in which redsync was
-/// first used. If that runtime has ended, it drops them.
+/// Each task ends by itself, because all its requests have deadlines.
+/// `docs/internals/decisions.md#background-work` says why there is not one task for all. Spawning never
+/// blocks. Outside of a runtime, tasks go to the runtime in which redsync was first used. If that runtime has
+/// ended, it drops them.
 #[derive(Default)]
 pub(crate) struct TaskTracker {
     /// If set, all tasks run here. It must outlive them.
@@ -114,8 +115,8 @@ impl fmt::Debug for TaskTracker {
     }
 }
 
-/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is closing, and has
-/// refused the task. Such a runtime drops the task inside `spawn`.
+/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is closing, and
+/// has refused the task. Such a runtime drops the task inside `spawn`.
 pub(crate) fn is_refused_by_closing_runtime() -> bool {
     IS_SPAWNING.get() && Handle::try_current().is_ok()
 }
@@ -171,7 +172,8 @@ impl Drop for Running {
     }
 }
 
-/// Tasks that wait to run together. Each runtime has a batch of its own, because a stalled one must not delay the others.
+/// Tasks that wait to run together. Each runtime has a batch of its own, because a stalled one must not delay
+/// the others.
 #[derive(Default)]
 struct Batches {
     tasks: Mutex<Vec<(runtime::Id, Vec<BatchedTask>)>>,
@@ -217,7 +219,8 @@ impl Batch {
             }
         }
         let tasks = self.batches.take().map(|batches| batches.take(self.runtime)).unwrap_or_default();
-        // Most tasks end at their first poll. Tokio's budget would make them look pending after the first hundred.
+        // Most tasks end at their first poll. Tokio's budget would make them look pending after the first
+        // hundred.
         tokio::task::coop::unconstrained(async {
             for mut task in tasks {
                 if poll_fn(|context| Poll::Ready(task.as_mut().poll(context))).await.is_pending() {

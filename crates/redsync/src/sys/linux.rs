@@ -1,4 +1,5 @@
-//! Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time, and `/proc` shows boots and processes.
+//! Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time, and `/proc` shows
+//! boots and processes.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -92,7 +93,8 @@ pub(crate) fn pid_namespace() -> Option<i64> {
 /// Returns `None` if `/proc` shows another namespace. Start times cannot be read from it then.
 pub(crate) fn start_of_this_process() -> Option<i64> {
     let pid = std::process::id();
-    // The first thread shows the same time as the process. qemu imitates `self/stat`, with a later time than other processes read.
+    // The first thread shows the same time as the process. qemu imitates `self/stat`, with a later time than
+    // other processes read.
     ProcStat::of(&format!("self/task/{pid}"))
         .filter(|shown| shown.pid == i64::from(pid))
         .map(|shown| shown.begun)

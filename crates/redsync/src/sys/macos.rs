@@ -6,8 +6,8 @@ pub(crate) use super::unix::posix::*;
 pub(crate) use super::unix::*;
 use crate::protocol::Instant;
 
-/// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep too, but it is the time of day minus that of the
-/// boot, and can step back.
+/// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep too, but it is the time of
+/// day minus that of the boot, and can step back.
 pub(crate) fn now() -> Instant {
     let time = ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW).now();
     Instant::default() + time.expect("macOS has this clock since 10.12, the oldest that Rust runs on").into()

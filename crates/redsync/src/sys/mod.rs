@@ -1,35 +1,42 @@
-//! Everything that differs between operating systems. No other module of the library checks which system it runs on.
+//! Everything that differs between operating systems. No other module of the library checks which system it
+//! runs on.
 //!
-//! Each system has a module that provides the items below. `unix` has what all Unixes share, and `other` serves those without a
-//! module of their own.
+//! Each system has a module that provides the items below. `unix` has what all Unixes share, and `other`
+//! serves those without a module of their own.
 //!
 //! # Time
 //!
-//! * `now` is the clock that decides whether a lock is valid. SAFETY RULE (protocol §2): it never goes back, setting the time of
-//!   day does not move it, and it counts the time that the machine is suspended. All processes of one boot read the same value,
-//!   because they compare their readings in SQLite files. A module says so if its system has no such clock.
+//! * `now` is the clock that decides whether a lock is valid. SAFETY RULE (protocol §2): it never goes back,
+//!   setting the time of day does not move it, and it counts the time that the machine is suspended. All
+//!   processes of one boot read the same value, because they compare their readings in SQLite files. A module
+//!   says so if its system has no such clock.
 //! * `coarse_now` may be cheaper, a few milliseconds late, and stop during a suspend.
-//! * `Timer` blocks one thread in `wait` until `now` reaches the deadline that was `set` last. `wait` may return early. If the
-//!   deadline passes during a suspend, it returns right after the resume.
+//! * `Timer` blocks one thread in `wait` until `now` reaches the deadline that was `set` last. `wait` may
+//!   return early. If the deadline passes during a suspend, it returns right after the resume.
 //!
 //! # Boots and processes
 //!
-//! * `boot` identifies this boot. Every process and user of one boot gets the same id, whatever happens to the time of
-//!   day, and however often the machine sleeps. If the system has an id and hides it, that is a fault.
-//! * `pid_namespace` is equal for processes that see each other under the same ids. `None` if the system cannot tell.
-//! * `start_of_this_process` distinguishes this process from earlier and later ones with the same id. `None` if the
-//!   system cannot tell.
-//! * `has_ended` is true only if the process with this id, and this start if one is given, has certainly ended.
+//! * `boot` identifies this boot. Every process and user of one boot gets the same id, whatever happens to
+//!   the time of day, and however often the machine sleeps. If the system has an id and hides it, that is a
+//!   fault.
+//! * `pid_namespace` is equal for processes that see each other under the same ids. `None` if the system
+//!   cannot tell.
+//! * `start_of_this_process` distinguishes this process from earlier and later ones with the same id. `None`
+//!   if the system cannot tell.
+//! * `has_ended` is true only if the process with this id, and this start if one is given, has certainly
+//!   ended.
 //! * `host_name` is the machine's name for owner labels.
 //!
 //! # Sockets
 //!
 //! * `connect_unix` connects to a Unix socket, or says that the system has none.
-//! * `limit_unacknowledged` closes a connection whose data the other side does not acknowledge in time, if the system can.
+//! * `limit_unacknowledged` closes a connection whose data the other side does not acknowledge in time, if
+//!   the system can.
 //!
 //! # Files of a store
 //!
-//! * `path_in_url` returns the absolute path that the text after `sqlite://` names, if it names one. `EXAMPLE_PATH` is one.
+//! * `path_in_url` returns the absolute path that the text after `sqlite://` names, if it names one.
+//!   `EXAMPLE_PATH` is one.
 //! * `real_path` gives each file one path: without links, and in one spelling.
 //! * `file_id` changes when another file replaces an open one. `None` if there is no such file.
 //! * `create_file` creates an empty file with a mode, and never replaces one.
@@ -94,7 +101,8 @@ pub(crate) fn call_at_exit(hook: extern "C" fn()) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Boot {
     pub(crate) id: String,
-    /// True if the kernel promises this id to all its processes. Only then does another id prove a reboot by itself.
+    /// True if the kernel promises this id to all its processes. Only then does another id prove a reboot by
+    /// itself.
     pub(crate) is_kernels: bool,
     /// How far a time namespace sets this process's clock ahead, in microseconds.
     pub(crate) ahead: i64,

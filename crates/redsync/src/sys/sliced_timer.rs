@@ -1,7 +1,7 @@
 //! A timer for systems whose timed waits may stop while the machine is suspended.
 //!
-//! It waits in short slices, and reads the clock after each. So it fires at most one slice after a resume. Without a deadline, it
-//! never wakes.
+//! It waits in short slices, and reads the clock after each. So it fires at most one slice after a resume.
+//! Without a deadline, it never wakes.
 
 use std::io;
 use std::sync::{Condvar, PoisonError};

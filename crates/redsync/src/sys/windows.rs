@@ -1,4 +1,5 @@
-//! Windows. The performance counter is the clock, and a registry key that each boot creates anew names the boot.
+//! Windows. The performance counter is the clock, and a registry key that each boot creates anew names the
+//! boot.
 //!
 //! Files have no modes here: they inherit the permissions of their directory.
 
@@ -20,8 +21,9 @@ use crate::node::sqlite::Access;
 use crate::node::sqlite::faults::{no_boot_id, unusable};
 use crate::protocol::Instant;
 
-/// The counter starts with Windows, and includes standby and hibernation; see "Acquiring high-resolution time stamps" in
-/// Microsoft's documentation. [`std::time::Instant`] reads it too, but does not show the value that other processes need.
+/// The counter starts with Windows, and includes standby and hibernation; see "Acquiring high-resolution time
+/// stamps" in Microsoft's documentation. [`std::time::Instant`] reads it too, but does not show the value
+/// that other processes need.
 pub(crate) fn now() -> Instant {
     const PROOF: &str = "the performance counter cannot fail since Windows XP";
     let ticks = u128::from(winsafe::QueryPerformanceCounter().expect(PROOF).unsigned_abs());
@@ -29,11 +31,12 @@ pub(crate) fn now() -> Instant {
     Instant::from_nanos(u64::try_from(ticks * 1_000_000_000 / per_second).unwrap_or(u64::MAX))
 }
 
-/// The id is the time at which a key of the hive `HARDWARE` was written. The kernel builds that hive in memory at each boot, and all
-/// users may read it. The time is stored, so neither sleep nor setting the clock moves it. `LastBootUpTime` would move with the
-/// time of day.
+/// The id is the time at which a key of the hive `HARDWARE` was written. The kernel builds that hive in
+/// memory at each boot, and all users may read it. The time is stored, so neither sleep nor setting the clock
+/// moves it. `LastBootUpTime` would move with the time of day.
 ///
-/// Windows does not promise that the key is never written again. So `is_kernels` is false, and the clocks must confirm a reboot.
+/// Windows does not promise that the key is never written again. So `is_kernels` is false, and the clocks
+/// must confirm a reboot.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
     use winsafe::{FILETIME, HKEY, WString};
@@ -103,8 +106,8 @@ pub(crate) fn limit_unacknowledged(_: &socket2::Socket, _: std::time::Duration) 
 
 /// Reads `C:\locks.db`, `C:/locks.db` and `/C:/locks.db`.
 ///
-/// SAFETY RULE: `/locks.db` and `C:locks.db` depend on a process's current drive or directory. Two processes could get a store
-/// each, and both the same lock.
+/// SAFETY RULE: `/locks.db` and `C:locks.db` depend on a process's current drive or directory. Two processes
+/// could get a store each, and both the same lock.
 pub(crate) fn path_in_url(text: &str) -> Option<&str> {
     let is_file = |path: &&str| Path::new(path).is_absolute() && Path::new(path).parent().is_some();
     [Some(text), text.strip_prefix('/')].into_iter().flatten().find(is_file)

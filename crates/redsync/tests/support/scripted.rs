@@ -1,7 +1,8 @@
 //! A node whose requests a test can delay, fail and count.
 //!
-//! Each request that changes the node goes to the script for its kind, with a future that applies it. The client gets the
-//! node's answer when the script ends, or the script's fault. Without a script, the node answers at once.
+//! Each request that changes the node goes to the script for its kind, with a future that applies it. The
+//! client gets the node's answer when the script ends, or the script's fault. Without a script, the node
+//! answers at once.
 
 use std::collections::HashMap;
 use std::fmt;

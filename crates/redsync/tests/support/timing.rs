@@ -39,8 +39,8 @@ pub(crate) fn await_later_ends(valid_until: impl Fn() -> Instant) {
 
 /// Awaits the loss of a guard. Fails if the signal completes early, or if it wakes its task late.
 ///
-/// One thread serves all timers of the system clock, in the order of their deadlines. So the signal is late only
-/// if a timer for [`ON_TIME`] after the guard's end fires first. A stall of the machine delays both.
+/// One thread serves all timers of the system clock, in the order of their deadlines. So the signal is late
+/// only if a timer for [`ON_TIME`] after the guard's end fires first. A stall of the machine delays both.
 pub(crate) async fn lost_on_time(guard: &Guard) -> Lost {
     let mut signal = pin!(guard.lost());
     let began = SystemClock.now();

@@ -1,7 +1,7 @@
 //! Collects the library's warnings.
 //!
-//! One subscriber serves the whole process. With a subscriber for one thread, `tracing` may cache that nothing
-//! listens to an event, if another test's thread emits it first.
+//! One subscriber serves the whole process. With a subscriber for one thread, `tracing` may cache that
+//! nothing listens to an event, if another test's thread emits it first.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Completion scripts. After the lock's name, `redsync run`, `lead` and `once` complete a command as the shell would.
+//! Completion scripts. After the lock's name, `redsync run`, `lead` and `once` complete a command as the
+//! shell would.
 
 use std::fmt::Write;
 

@@ -1,5 +1,5 @@
-//! `doctor`: whether clients can take locks on the nodes, and what to change. It checks all nodes at once (`checkup`),
-//! compares their identities and clocks, and derives a verdict by the majority rule.
+//! `doctor`: whether clients can take locks on the nodes, and what to change. It checks all nodes at once
+//! (`checkup`), compares their identities and clocks, and derives a verdict by the majority rule.
 
 mod checkup;
 
@@ -149,8 +149,8 @@ fn find_duplicates(nodes: &mut [Checkup]) -> bool {
     has_duplicates
 }
 
-/// Adds a warning to each node whose clock differs from this machine's. If the nodes agree with each other, returns a
-/// finding about this machine instead.
+/// Adds a warning to each node whose clock differs from this machine's. If the nodes agree with each other,
+/// returns a finding about this machine instead.
 fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
     // Fences need clocks that are right to the second.
     const TOLERANCE: i64 = 1_000_000;

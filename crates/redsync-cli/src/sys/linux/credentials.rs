@@ -10,8 +10,8 @@ pub(crate) fn may_setuid_hinder_signals() -> bool {
     !may_signal_all(&status) && !is_setuid_ignored(&status)
 }
 
-/// True if the process has another user, group or capabilities than this one. The kernel has then cancelled its parent-death
-/// signal; see PR_SET_PDEATHSIG in prctl(2).
+/// True if the process has another user, group or capabilities than this one. The kernel has then cancelled
+/// its parent-death signal; see PR_SET_PDEATHSIG in prctl(2).
 pub(crate) fn has_other_credentials(pid: Pid) -> bool {
     let credentials = |who: &str| {
         let status = fs::read_to_string(format!("/proc/{who}/status")).ok()?;

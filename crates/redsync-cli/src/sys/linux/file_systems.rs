@@ -6,7 +6,8 @@ use std::path::Path;
 
 /// Returns the type of the file system, such as `nfs4`, if other machines can use it too.
 pub(crate) fn network_file_system(path: &Path) -> Option<String> {
-    // The last two are directories that a virtual machine shares with its host. Most other FUSE file systems are local.
+    // The last two are directories that a virtual machine shares with its host. Most other FUSE file systems
+    // are local.
     const OF_SEVERAL_MACHINES: [&str; 12] = [
         "nfs",
         "nfs4",

@@ -1,8 +1,9 @@
 //! Linux: /proc, subreapers and the parent-death signal.
 //!
-//! A process can request the parent-death signal only for itself. The request survives exec(2), unless the program is setuid
-//! or changes its user, group or capabilities. The watchdog signals such a program. Children of the command do not inherit
-//! the request. If redsync has died before the request, the command does not start.
+//! A process can request the parent-death signal only for itself. The request survives exec(2), unless the
+//! program is setuid or changes its user, group or capabilities. The watchdog signals such a program.
+//! Children of the command do not inherit the request. If redsync has died before the request, the command
+//! does not start.
 
 mod credentials;
 mod file_systems;

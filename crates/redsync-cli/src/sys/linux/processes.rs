@@ -102,7 +102,8 @@ fn parse(pid: Pid, stat: &str) -> Option<Process> {
     Some(Process { pid, state, parent: pid_in(4)?, group: pid_in(5)?, started: field(22)?.parse().ok()? })
 }
 
-/// With a buffer of this size, one read(2) returns the whole line. `fs::read` would make ten system calls for each process.
+/// With a buffer of this size, one read(2) returns the whole line. `fs::read` would make ten system calls for
+/// each process.
 const LONGEST_STAT: usize = 2048;
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ pub(crate) fn controls_jobs(pid: Pid) -> bool {
     ignores(pid, Signal::TTOU)
 }
 
-/// Runs in the key listener: waits for one of the blocked `keys`, and wakes redsync. Also returns when stdin ends.
+/// Runs in the key listener: waits for one of the blocked `keys`, and wakes redsync. Also returns when stdin
+/// ends.
 pub(crate) fn report_key(keys: SigSet) -> Option<()> {
     let (keys, pipe) = (SignalFd::new(&keys).ok()?, io::stdin());
     let mut events = [PollFd::new(&keys, PollFlags::IN), PollFd::new(&pipe, PollFlags::IN)];

@@ -1,11 +1,11 @@
 //! Starts the command, if need be through an intermediate process that prepares itself and then executes it.
 //!
-//! That process puts its own pid into systemd's variables. With musl, it also requests the parent-death signal:
-//! `process-wrap`, which does that between fork(2) and exec(2), compiles only for glibc.
+//! That process puts its own pid into systemd's variables. With musl, it also requests the parent-death
+//! signal: `process-wrap`, which does that between fork(2) and exec(2), compiles only for glibc.
 //!
-//! The intermediate process is this program. Its stdin is a socket, over which it receives the command's real stdin. A
-//! successful exec(2) closes the socket; after a failed one, the process writes the error code to it. So a start fails in
-//! the same way as without it.
+//! The intermediate process is this program. Its stdin is a socket, over which it receives the command's real
+//! stdin. A successful exec(2) closes the socket; after a failed one, the process writes the error code to
+//! it. So a start fails in the same way as without it.
 
 use std::env;
 use std::ffi::OsStr;
@@ -28,8 +28,8 @@ use tokio::process::{self, Child};
 
 use super::program::this_program;
 
-/// Starts `command` as `name` in a group of its own. If it `dies_with_redsync`, it gets SIGTERM from the kernel
-/// when this thread dies.
+/// Starts `command` as `name` in a group of its own. If it `dies_with_redsync`, it gets SIGTERM from the
+/// kernel when this thread dies.
 pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> io::Result<Child> {
     let own = getpid().as_raw_nonzero().to_string();
     let is_needed =

@@ -1,7 +1,7 @@
 //! The processes of this machine, from `sysinfo`.
 //!
-//! macOS lists no zombies. For another user's process, it shows only the name and the group. It also hides the environment
-//! of the system's programs. Start times are whole seconds.
+//! macOS lists no zombies. For another user's process, it shows only the name and the group. It also hides
+//! the environment of the system's programs. Start times are whole seconds.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -78,14 +78,15 @@ fn read<T>(pid: Pid, what: ProcessRefreshKind, take: impl FnOnce(&sysinfo::Proce
 
 /// Lists all processes, or `only` one.
 ///
-/// SAFETY RULE (protocol §11): on macOS, the list is empty if many processes start during the call. That would look as if
-/// the command had ended, so the call is repeated until the list contains this process.
+/// SAFETY RULE (protocol §11): on macOS, the list is empty if many processes start during the call. That
+/// would look as if the command had ended, so the call is repeated until the list contains this process.
 fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> System {
     let own = sysinfo::Pid::from_u32(std::process::id());
     let mut pids = vec![own];
     pids.extend(only.filter(|pid| *pid != own));
     let which = if only.is_some() { ProcessesToUpdate::Some(&pids) } else { ProcessesToUpdate::All };
-    // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process that it has seen before.
+    // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process that it
+    // has seen before.
     let mut system = System::new();
     for _ in 0..TRIES {
         system.refresh_processes_specifics(which, false, what);

@@ -1,7 +1,7 @@
 //! Which signals a process ignores or has received, as far as that can be known without /proc.
 //!
-//! The listener takes a signal in a handler, and writes its number to stdout. It does not use sigwait(3): after
-//! Ctrl-Z and `fg`, macOS ends that wait with a signal that nobody has sent.
+//! The listener takes a signal in a handler, and writes its number to stdout. It does not use sigwait(3):
+//! after Ctrl-Z and `fg`, macOS ends that wait with a signal that nobody has sent.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -22,8 +22,9 @@ pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
     IGNORED.contains(&signal)
 }
 
-/// Finds the signals that this process ignores, without sigaction(2), which needs `unsafe`. A shell inherits the ignored
-/// signals, and POSIX forbids it to trap them. So the signals whose traps do not fire are the ignored ones.
+/// Finds the signals that this process ignores, without sigaction(2), which needs `unsafe`. A shell inherits
+/// the ignored signals, and POSIX forbids it to trap them. So the signals whose traps do not fire are the
+/// ignored ones.
 fn query_shell_for_ignored() -> Option<Vec<Signal>> {
     const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done; echo end"#;
     const SIGNALS: [(Signal, &str); 8] = [
@@ -92,7 +93,8 @@ pub(crate) fn received_key(_listener: Pid, output: &ChildStdout, keys: &[Signal]
     keys.iter().copied().find(|key| is_read && key.as_raw() == i32::from(number[0]))
 }
 
-/// Makes the listener write a signal's number: that of a pending key, or else [`PROBE`]. It reports nothing after that.
+/// Makes the listener write a signal's number: that of a pending key, or else [`PROBE`]. It reports nothing
+/// after that.
 pub(crate) fn wait_for_listener(listener: Pid, output: &ChildStdout) {
     let _ = signal::kill(nix::unistd::Pid::from_raw(listener.as_raw_nonzero().get()), PROBE);
     let _ = kill_process(listener, Signal::CONT);

@@ -1,8 +1,8 @@
 //! The requests that nodes may still apply.
 //!
-//! A node may apply requests in another order than the client sent them, and a reply may be lost. So a request stays on this list
-//! until its reply arrives. We keep at most two lost requests for each node and kind. An older one passes its shorter lease time
-//! to the next before it is dropped.
+//! A node may apply requests in another order than the client sent them, and a reply may be lost. So a
+//! request stays on this list until its reply arrives. We keep at most two lost requests for each node and
+//! kind. An older one passes its shorter lease time to the next before it is dropped.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -72,13 +72,14 @@ pub(super) enum RequestState {
     Lost,
     /// The node queued the token. A grant that it pushes names this request.
     Queued,
-    /// The reply arrived while a release was in flight. It is unknown which of the two the node applied first.
+    /// The reply arrived while a release was in flight. It is unknown which of the two the node applied
+    /// first.
     DuringRelease,
 }
 
 impl Kind {
-    /// True if the request may leave a lease or a queue entry where there was none. [`Kind::Retake`] may leave a lease,
-    /// too, but the node never queues the token for it.
+    /// True if the request may leave a lease or a queue entry where there was none. [`Kind::Retake`] may
+    /// leave a lease, too, but the node never queues the token for it.
     const fn may_queue(self) -> bool {
         matches!(self, Self::Acquire | Self::Enter | Self::Yield)
     }
@@ -100,11 +101,12 @@ impl Request {
 pub(super) struct Requests(Vec<Request>);
 
 impl Requests {
-    /// How many requests to one node may await their replies. Beyond that, the oldest counts as lost. The limit is needed because
-    /// a caller may cancel any number of extensions before they are answered.
+    /// How many requests to one node may await their replies. Beyond that, the oldest counts as lost. The
+    /// limit is needed because a caller may cancel any number of extensions before they are answered.
     const MAX_IN_FLIGHT: usize = 16;
 
-    /// How many lost requests of one kind are kept for each node. Nothing depends on whether there are more than two.
+    /// How many lost requests of one kind are kept for each node. Nothing depends on whether there are more
+    /// than two.
     const MAX_LOST: usize = 2;
 
     pub(super) fn for_nodes(nodes: usize) -> Self {
@@ -118,8 +120,8 @@ impl Requests {
 
     /// Adds a request that the client is about to send to `node`.
     ///
-    /// SAFETY RULE (protocol §3): the node may apply an older unanswered request after this one. So a reply proves no more
-    /// than the shortest of them allows.
+    /// SAFETY RULE (protocol §3): the node may apply an older unanswered request after this one. So a reply
+    /// proves no more than the shortest of them allows.
     pub(super) fn add(
         &mut self,
         node: usize,
@@ -140,8 +142,8 @@ impl Requests {
 
     /// Takes request `number` off the list, because `node` has answered it.
     ///
-    /// SAFETY RULE (protocol §3): a lost request stays, even if its reply arrives after all. It may carry the lease time of older
-    /// lost requests, which the node may still apply.
+    /// SAFETY RULE (protocol §3): a lost request stays, even if its reply arrives after all. It may carry the
+    /// lease time of older lost requests, which the node may still apply.
     pub(super) fn take_answered(&mut self, node: usize, number: RequestNumber) -> Option<Request> {
         let at = self.0.iter().position(|request| {
             request.node == node && request.number == number && request.is_unanswered()
@@ -157,14 +159,16 @@ impl Requests {
         Some(answered)
     }
 
-    /// Forgets the queue entries that requests before `number` set on `node`. A push that names one of them is stale.
+    /// Forgets the queue entries that requests before `number` set on `node`. A push that names one of them
+    /// is stale.
     pub(super) fn forget_entries(&mut self, node: usize, number: RequestNumber) {
         self.0.retain(|request| {
             request.node != node || request.state != RequestState::Queued || request.number >= number
         });
     }
 
-    /// Puts an answered request back on the list, because a later push or the reply to a release depends on it.
+    /// Puts an answered request back on the list, because a later push or the reply to a release depends on
+    /// it.
     pub(super) fn reinsert(&mut self, answered: Request, state: RequestState) {
         self.insert(Request { state, ..answered });
     }
@@ -249,7 +253,8 @@ impl Requests {
         self.0.iter().any(|request| request.kind == Kind::Yield && request.state == RequestState::Lost)
     }
 
-    /// The shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left out, because it shortens no lease.
+    /// The shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left out, because it
+    /// shortens no lease.
     pub(super) fn shortest(&self) -> Option<Duration> {
         let may_shorten = |request: &&Request| request.is_unanswered() && request.kind != Kind::Acquire;
         self.0.iter().filter(may_shorten).map(|request| request.trusted).min()

@@ -288,7 +288,8 @@ fn a_lease_counts_for_nothing_as_long_as_a_yield_is_unanswered() {
     let entered = enter(&mut leases, 0, 0, 8000);
     grant(&mut leases, 0, entered, None, at(1));
     yields(&mut leases, 0, 10, 8000);
-    // The yield is lost with its connection, and may still be applied. A new `enter` finds that the lease still exists.
+    // The yield is lost with its connection, and may still be applied. A new `enter` finds that the lease
+    // still exists.
     let again = enter(&mut leases, 0, 20, 8000);
     grant(&mut leases, 0, again, None, at(21));
     assert_eq!((leases.end_on(0), leases.is_yielding()), (None, true));
@@ -353,8 +354,8 @@ fn a_lease_that_is_being_yielded_is_not_yielded_again() {
     grant(&mut leases, 0, entered, None, at(1));
     let renewed = enter(&mut leases, 0, 10, 8000);
     yields(&mut leases, 0, 20, 8000);
-    // An earlier request is answered meanwhile. The node could apply two yields in reverse order, and the reply to the later one
-    // would report a lease that the earlier one has passed to another waiter.
+    // An earlier request is answered meanwhile. The node could apply two yields in reverse order, and the
+    // reply to the later one would report a lease that the earlier one has passed to another waiter.
     grant(&mut leases, 0, renewed, None, at(21));
     assert_eq!(leases.minority(at(22)), Vec::<usize>::new());
 }

@@ -1,7 +1,7 @@
 //! Acquires and extends leases.
 //!
-//! An exclusive lease without a fence is a plain `SET NX PX`. Fences, readers and extensions need a script. On a busy
-//! connection, fenced acquisitions and extensions first try to join a batch; see `batch`.
+//! An exclusive lease without a fence is a plain `SET NX PX`. Fences, readers and extensions need a script.
+//! On a busy connection, fenced acquisitions and extensions first try to join a batch; see `batch`.
 
 use std::sync::atomic::Ordering;
 
@@ -46,8 +46,8 @@ impl RedisNode {
                     Err(Box::pin(self.with_missing_permissions(&claim.name, fault)).await)
                 }
                 Err(fault) => {
-                    // Another program keeps a large value under this name, and the reply has cost us the connection.
-                    // Later attempts use the script, which truncates the value.
+                    // Another program keeps a large value under this name, and the reply has cost us the
+                    // connection. Later attempts use the script, which truncates the value.
                     self.has_large_values.fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
                     Err(fault)
                 }
@@ -67,8 +67,9 @@ impl RedisNode {
         }
     }
 
-    /// As [`set`](Self::set), but by two commands. Only the first decides the result. If `proves` is true, the second
-    /// tests whether the server supports `SET NX GET`: the key exists by then, so it must return a value.
+    /// As [`set`](Self::set), but by two commands. Only the first decides the result. If `proves` is true,
+    /// the second tests whether the server supports `SET NX GET`: the key exists by then, so it must return a
+    /// value.
     async fn set_and_read(&self, claim: &Claim, proves: bool) -> Result<Found, NodeFault> {
         let read =
             if proves { set_command(claim).arg("GET") } else { Command::new("GET").arg(claim.name.as_str()) };
@@ -184,8 +185,8 @@ impl RedisNode {
         };
         let keys = Keys::of(&claim.name);
         let (sole, shared) = ([keys.lease(), keys.fence()], [keys.lease(), keys.readers(), keys.fence()]);
-        // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if one of its keys does
-        // not exist.
+        // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if one of its
+        // keys does not exist.
         let (script, keys) = match (claim.token.is_shared(), fence) {
             (false, 0) => (&scripts::EXTEND, &sole[..1]),
             (false, _) => (&scripts::EXTEND, &sole[..]),

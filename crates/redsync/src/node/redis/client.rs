@@ -22,18 +22,19 @@ use crate::node::{Answer, NodeFault};
 pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends `command` once and returns its reply.
     ///
-    /// Never send a command twice, not even after a reconnect: the second would report the lease of the first as taken.
-    /// Send commands in the order of the calls. The client needs no deadline, because the caller drops the future when
-    /// its time is up.
+    /// Never send a command twice, not even after a reconnect: the second would report the lease of the first
+    /// as taken. Send commands in the order of the calls. The client needs no deadline, because the caller
+    /// drops the future when its time is up.
     ///
     /// If the server answers `READONLY`, it may have been demoted. Resolve its name again and reconnect.
     /// Otherwise the client never notices a failover behind a stable address.
     ///
     /// # Errors
     ///
-    /// * [`NodeFault::refused`](crate::node::NodeFault::refused) for an error reply, with its first word as the
-    ///   code.
-    /// * [`NodeFault::unreachable`](crate::node::NodeFault::unreachable) if the command was certainly not sent.
+    /// * [`NodeFault::refused`](crate::node::NodeFault::refused) for an error reply, with its first word as
+    ///   the code.
+    /// * [`NodeFault::unreachable`](crate::node::NodeFault::unreachable) if the command was certainly not
+    ///   sent.
     /// * [`NodeFault::disconnected`](crate::node::NodeFault::disconnected) if the reply was lost.
     fn execute(&self, command: Command) -> Answer<'_, Reply>;
 
@@ -63,8 +64,8 @@ impl Messages {
 
     /// Passes on a message that was published on the channel.
     pub fn message(&self, payload: &[u8]) {
-        // SAFETY RULE (protocol §5): the program's client may lead to a proxy, so the waiter must confirm each pushed
-        // grant.
+        // SAFETY RULE (protocol §5): the program's client may lead to a proxy, so the waiter must confirm
+        // each pushed grant.
         self.pushes.message(&self.channel, payload, false);
     }
 

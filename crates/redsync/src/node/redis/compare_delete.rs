@@ -1,9 +1,9 @@
 //! A release without a script, by the server's own compare-and-delete command: `DELIFEQ` or `DELEX`.
 //!
-//! That command ignores the queue. So a `ZCARD` of the queue follows in the same write, and if there is a waiter, the
-//! release script hands the free lock over. A newcomer may take the lock in between and overtake the waiter. Therefore
-//! a client uses this path only after it has found many locks free in a row, and only until such a release first finds
-//! a waiter.
+//! That command ignores the queue. So a `ZCARD` of the queue follows in the same write, and if there is a
+//! waiter, the release script hands the free lock over. A newcomer may take the lock in between and overtake
+//! the waiter. Therefore a client uses this path only after it has found many locks free in a row, and only
+//! until such a release first finds a waiter.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,8 +48,8 @@ impl RedisNode {
             Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
             None => return Ok(Remaining::Everything),
         };
-        // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later waiter finds the
-        // lock free.
+        // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later waiter
+        // finds the lock free.
         let commands = [&delete.arg(token.as_str()), &Command::new("ZCARD").joined(&Keys::of(name).queue())];
         let [deleted, waiting] = live.wire.send_all(commands);
         let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
@@ -67,6 +67,6 @@ impl RedisNode {
     }
 }
 
-/// How many locks in a row must be free before we release without Lua. Short-lived processes never get there; busy
-/// services do at once.
+/// How many locks in a row must be free before we release without Lua. Short-lived processes never get there;
+/// busy services do at once.
 const FREE_IN_A_ROW: u32 = 100;

@@ -1,14 +1,15 @@
 //! Extends leases while a new primary takes over.
 //!
-//! An extension on a new primary proves nothing while a *rival*, any other server, may still grant the lock. By the
-//! epoch alone, rivals are possible for the whole cut-off time. The *predecessor*, the primary that the client has
-//! left, can shorten that time: it extends the lease too, or shows that it has stopped granting. The node reports the
-//! remaining time in its fault, and the guard compares it with the validity of its own lease.
+//! An extension on a new primary proves nothing while a *rival*, any other server, may still grant the lock.
+//! By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*, the primary that
+//! the client has left, can shorten that time: it extends the lease too, or shows that it has stopped
+//! granting. The node reports the remaining time in its fault, and the guard compares it with the validity of
+//! its own lease.
 //!
-//! A new primary may refuse writes until a replica has copied its data. Its *pause*, the time in which its grants do
-//! not count, begins only then, so the pause protects the holder as an extension would. The lease may expire on the
-//! server meanwhile. The node *carries* such a lease: it remembers the lease, and restores it as soon as it can. See
-//! protocol §10.
+//! A new primary may refuse writes until a replica has copied its data. Its *pause*, the time in which its
+//! grants do not count, begins only then, so the pause protects the holder as an extension would. The lease
+//! may expire on the server meanwhile. The node *carries* such a lease: it remembers the lease, and restores
+//! it as soon as it can. See protocol §10.
 //!
 //! This file sends the requests. The protocol's module `failover` decides what their replies mean.
 
@@ -38,8 +39,9 @@ use crate::protocol::{Instant, LockName, Token};
 impl RedisNode {
     /// Extends a lease on a node that may fail over.
     ///
-    /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there, it may grant the lock to another
-    /// client. So the extension fails while there may be a rival, although the server has applied it.
+    /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there, it may
+    /// grant the lock to another client. So the extension fails while there may be a rival, although the
+    /// server has applied it.
     pub(super) async fn extend_guarded(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
         let sent = SystemClock.now();
         let mut is_carried = self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
@@ -80,7 +82,8 @@ impl RedisNode {
         }
     }
 
-    /// Releases a lease on a node that may fail over. A carried lease was held, although the server may lack it.
+    /// Releases a lease on a node that may fail over. A carried lease was held, although the server may lack
+    /// it.
     pub(super) async fn release_guarded(
         &self,
         name: &LockName,
@@ -118,7 +121,8 @@ impl RedisNode {
         }
     }
 
-    /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it from now on.
+    /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it
+    /// from now on.
     async fn was_left_behind(&self, claim: &Claim, sent: Instant) -> bool {
         let progress = self.takeovers.lock().progress(&claim.name, &claim.token);
         // The query would extend the lease on the predecessor, so it is sent only if its reply can matter.
@@ -134,8 +138,8 @@ impl RedisNode {
         true
     }
 
-    /// Ends the lease of `other`, a waiter that reached the new primary before the holder. Its grant does not count,
-    /// but it would keep the lease for the whole pause. Returns false if the lease stays.
+    /// Ends the lease of `other`, a waiter that reached the new primary before the holder. Its grant does not
+    /// count, but it would keep the lease for the whole pause. Returns false if the lease stays.
     ///
     /// Other libraries ignore the pause and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
@@ -146,7 +150,8 @@ impl RedisNode {
         matches!(live.wire.send(&script.arg(other.token()).number(pause)).await, Ok(Value::Int(1)))
     }
 
-    /// Adds to `fault` for how long rivals may grant the lock, or else which expiry would outlast the failover.
+    /// Adds to `fault` for how long rivals may grant the lock, or else which expiry would outlast the
+    /// failover.
     async fn failed(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, no lease counts that replicas lack.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
@@ -158,11 +163,12 @@ impl RedisNode {
         }
     }
 
-    /// Carries the lease through the time in which a new primary refuses writes. Returns for how long rivals may grant the lock, or
-    /// `None` if the pause does not protect this token.
+    /// Carries the lease through the time in which a new primary refuses writes. Returns for how long rivals
+    /// may grant the lock, or `None` if the pause does not protect this token.
     ///
-    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its grants counts for `max_expiry`. The
-    /// sentinels must name it, because a primary that is cut off also refuses writes, and its successor's pause may be over.
+    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its grants
+    /// counts for `max_expiry`. The sentinels must name it, because a primary that is cut off also refuses
+    /// writes, and its successor's pause may be over.
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
         let link = self.sentinel_link()?;
         let live = link.connection().await.ok()?;
@@ -193,8 +199,8 @@ impl RedisNode {
         status.rivals
     }
 
-    /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or if it cannot be the
-    /// only rival.
+    /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or if it
+    /// cannot be the only rival.
     async fn check_predecessor(&self, live: &Connection, claim: &Claim) -> Option<PredecessorStatus> {
         let (epoch, predecessor) =
             live.epoch.as_ref().and_then(|it| it.known_epoch().zip(it.predecessor()))?;
@@ -219,8 +225,8 @@ impl RedisNode {
         {
             let link = self.takeovers.lock().link(&predecessor, address);
             let probing = async { LeaseProbe::send(&*link.connection().await.ok()?, claim).await };
-            // The predecessor may hang, and the extension may count without it. So it gets only half of the default
-            // request time-out.
+            // The predecessor may hang, and the extension may count without it. So it gets only half of the
+            // default request time-out.
             let limit =
                 (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1));
             let probe = timeout(limit, probing).await;
@@ -267,8 +273,8 @@ impl RedisNode {
         matches!(link.shared.dialler.address.target, Target::SentinelPrimary(_)).then_some(link)
     }
 
-    /// Returns the connection on which the server of the lock `name` has just replied. If that is gone, a new one is as
-    /// good: a server that has taken over since has a new epoch.
+    /// Returns the connection on which the server of the lock `name` has just replied. If that is gone, a new
+    /// one is as good: a server that has taken over since has a new epoch.
     async fn connection_for(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
         match &self.server {
             Server::Link(link) => link.connection().await,
@@ -336,8 +342,8 @@ struct LeaseProbe {
 }
 
 impl LeaseProbe {
-    /// Extends the lease without checking the server's epoch. The script writes only if the token has the lease, so a
-    /// refused write also proves that it has.
+    /// Extends the lease without checking the server's epoch. The script writes only if the token has the
+    /// lease, so a refused write also proves that it has.
     async fn send(live: &Connection, claim: &Claim) -> Option<Self> {
         let [info, reply] = live.wire.send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
         let info = text_of(info.await.ok()?)?;

@@ -1,6 +1,6 @@
-//! Turns error replies and broken connections into faults, with messages for an operator. `refused` has the message and
-//! the remedy for each error code. The `is_…` functions classify errors, by their text where servers and proxies share
-//! no code.
+//! Turns error replies and broken connections into faults, with messages for an operator. `refused` has the
+//! message and the remedy for each error code. The `is_…` functions classify errors, by their text where
+//! servers and proxies share no code.
 
 use std::io;
 
@@ -9,7 +9,8 @@ use super::wire::{Broken, ErrorReply, KEYLESS, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
-/// The connection broke before the login was answered: the server has applied nothing. `first` holds the first bytes that it sent.
+/// The connection broke before the login was answered: the server has applied nothing. `first` holds the
+/// first bytes that it sent.
 pub(crate) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
     if is_closed(broken) && first.is_empty() && !has_tls {
         let hint = "the server closed the connection without an answer; it may expect TLS (rediss://), or not be a Redis";
@@ -115,7 +116,8 @@ fn says_unsupported(error: &str) -> bool {
     WORDS.iter().any(|word| error.contains(word))
 }
 
-/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have no code for that.
+/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have no code
+/// for that.
 pub(crate) fn is_login_refused(error: &ErrorReply) -> bool {
     let details = error.details().to_ascii_lowercase();
     ["WRONGPASS", "NOAUTH"].contains(&error.code()) || details.starts_with("invalid password")
@@ -139,7 +141,8 @@ pub(crate) fn is_about_the_command(fault: &NodeFault) -> bool {
     fault.code().is_some_and(|code| !is_transient(code, &fault.to_string())) && !is_of_login
 }
 
-/// True if the server refuses a command because its connection has subscribed to a channel. RESP3 permits all commands there.
+/// True if the server refuses a command because its connection has subscribed to a channel. RESP3 permits all
+/// commands there.
 pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
     // Errors quote keys, so one word is not enough.
     error.code() == "ERR"
@@ -227,8 +230,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             format!("this server is a member of a cluster, and another member keeps this name; {AS_CLUSTER}"),
             Some(Remedy::Node),
         ),
-        // These are transient if a slot is moving or the cluster elects a primary. They last if no cluster was ever set
-        // up.
+        // These are transient if a slot is moving or the cluster elects a primary. They last if no cluster
+        // was ever set up.
         "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => {
             (format!("this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"), None)
         }

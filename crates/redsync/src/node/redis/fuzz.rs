@@ -113,7 +113,8 @@ fn replies() {
     });
 }
 
-/// Takes the input as what a server sends on a connection, in pieces. Each request gets one reply or an error.
+/// Takes the input as what a server sends on a connection, in pieces. Each request gets one reply or an
+/// error.
 #[test]
 fn connection() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -1,7 +1,7 @@
 //! The keys of a lock on a server. All of them are in one slot of a cluster.
 //!
-//! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]). So no lock's name is
-//! the key of another lock's queue or counter.
+//! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]). So no
+//! lock's name is the key of another lock's queue or counter.
 
 use super::servers::slots::{hashed, tag_of};
 use crate::node::ClientId;
@@ -14,7 +14,8 @@ pub(crate) struct Keys<'a> {
     is_tagged: bool,
 }
 
-/// A key in three parts. They are joined directly in the command's buffer, which saves each request an allocation.
+/// A key in three parts. They are joined directly in the command's buffer, which saves each request an
+/// allocation.
 pub(crate) type Key<'a> = [&'a str; 3];
 
 impl<'a> Keys<'a> {
@@ -74,7 +75,8 @@ pub fn fence_key(name: &LockName) -> String {
     Keys::of(name).fence().concat()
 }
 
-/// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does, so that the user's key patterns fit.
+/// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does, so that the
+/// user's key patterns fit.
 pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
     let (prefix, own) = (name.as_str().split(['{', '}']).next().unwrap_or_default(), rand::random::<u64>());
     (0..count).map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}")).collect()

@@ -10,12 +10,13 @@ use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
 
 impl RedisNode {
-    /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than about a millisecond.
+    /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than about a
+    /// millisecond.
     pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
         let (next, names) = self.scan(search, from).await?;
         let mut page = Page::new(Vec::new(), next);
-        // A server may return more keys than requested. In a cluster or behind a proxy, a script reaches only one
-        // shard.
+        // A server may return more keys than requested. In a cluster or behind a proxy, a script reaches only
+        // one shard.
         let has_all_keys =
             names.first().is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
         let at_once = if has_all_keys { KEYS_PER_CALL } else { 1 };
@@ -35,8 +36,8 @@ impl RedisNode {
         Ok(page)
     }
 
-    /// Takes one step of a `SCAN`. In a cluster, the servers come one after the other: `from` is a server's number, a blank and its
-    /// cursor.
+    /// Takes one step of a `SCAN`. In a cluster, the servers come one after the other: `from` is a server's
+    /// number, a blank and its cursor.
     async fn scan(&self, search: &Search, from: &str) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
         let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
         let cursor = if cursor.is_empty() { BEGINNING } else { cursor };

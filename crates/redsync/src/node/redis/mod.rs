@@ -1,7 +1,8 @@
-//! A node on a Redis or Valkey server. This file implements [`Node`], and routes each request to one server, a cluster,
-//! or the program's own client.
+//! A node on a Redis or Valkey server. This file implements [`Node`], and routes each request to one server,
+//! a cluster, or the program's own client.
 //!
-//! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and `compare_delete` are fast paths.
+//! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and `compare_delete` are
+//!   fast paths.
 //! * `scripts`: the Lua that they run. `replies`, `pushes` and `faults` read what comes back.
 //! * `wire`: RESP and multiplexing. `connect`: login, TLS and reconnects.
 //! * `servers`: restarts, Sentinel, Cluster and replicas. `failover` keeps leases through a takeover.
@@ -92,9 +93,9 @@ enum Server {
         history: ServerHistory,
         /// The client's subscriptions.
         channels: Channels,
-        /// SAFETY RULE (protocol §7): this random number is part of the names of this node's channels. So a grant
-        /// counts for the node that pushed it, even if the program passes the messages of all its connections to one
-        /// receiver.
+        /// SAFETY RULE (protocol §7): this random number is part of the names of this node's channels. So a
+        /// grant counts for the node that pushed it, even if the program passes the messages of all its
+        /// connections to one receiver.
         number: u64,
     },
 }
@@ -105,14 +106,17 @@ impl RedisNode {
     /// * `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or the same with `valkey://`
     /// * `rediss://…` or `valkeys://…`: with TLS. Needs the feature `tls`.
     /// * `redis+unix://[USER:PASSWORD@]/PATH[?db=NUMBER]`
-    /// * `redis+cluster://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…`: a cluster, of which the client asks these members first.
-    /// * `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…/NAME[/DATABASE]`: the primary that these sentinels watch under
-    ///   NAME. The client asks them before each connection, and every second while it works. `rediss+sentinel://` uses TLS for
-    ///   sentinels and servers. `USER:PASSWORD` is the login to the servers.
+    /// * `redis+cluster://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…`: a cluster, of which the client asks
+    ///   these members first.
+    /// * `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…/NAME[/DATABASE]`: the primary that these
+    ///   sentinels watch under NAME. The client asks them before each connection, and every second while it
+    ///   works. `rediss+sentinel://` uses TLS for sentinels and servers. `USER:PASSWORD` is the login to the
+    ///   servers.
     ///
-    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the default database 0.
-    /// Write `:PASSWORD@` for the default user, and `USER:@` for a user without a password. A word alone before the `@` is a
-    /// password. If the server refuses one of these last two forms and needs no login, the node goes on without one.
+    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the
+    /// default database 0. Write `:PASSWORD@` for the default user, and `USER:@` for a user without a
+    /// password. A word alone before the `@` is a password. If the server refuses one of these last two forms
+    /// and needs no login, the node goes on without one.
     ///
     /// All schemes have the same parameters:
     ///
@@ -129,13 +133,14 @@ impl RedisNode {
     /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
     /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`. |
     ///
-    /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and `redis-sentinel://HOST,HOST#NAME`, and their
-    /// tuning is ignored. So does a connection string, as Azure and StackExchange.Redis write it:
-    /// `HOST:6380,password=PASSWORD,ssl=True`. `docs/urls.md` in the repository lists all forms.
+    /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and
+    /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string, as Azure
+    /// and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`. `docs/urls.md` in the
+    /// repository lists all forms.
     ///
-    /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel announces an IP address, the
-    /// certificate may name a host of the URL instead. The node reads the certificate files for each connection, and keeps their last
-    /// good content while they are unusable.
+    /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel announces an
+    /// IP address, the certificate may name a host of the URL instead. The node reads the certificate files
+    /// for each connection, and keeps their last good content while they are unusable.
     ///
     /// If the URL names a user, the node checks that user's permissions before its first grant. Otherwise it
     /// might grant a lease that it may not release. The check costs one round trip for each prefix of lock
@@ -143,7 +148,8 @@ impl RedisNode {
     ///
     /// # Errors
     ///
-    /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file is unusable now.
+    /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file is
+    /// unusable now.
     pub fn open(url: &str) -> Result<Self, InvalidUrl> {
         Self::open_with(url, None)
     }
@@ -197,8 +203,8 @@ impl RedisNode {
         }
     }
 
-    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without an open connection of the node's own,
-    /// the client relies on nothing.
+    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without an open
+    /// connection of the node's own, the client relies on nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         let found = match &self.server {
             Server::Link(link) => link.capabilities(&read),
@@ -316,7 +322,8 @@ impl Node for RedisNode {
                 return cluster.identity().await;
             }
             if let Server::Link(link) = &self.server {
-                // Connects first, so that a refused login is an error, and is not taken for a refusal of INFO.
+                // Connects first, so that a refused login is an error, and is not taken for a refusal of
+                // INFO.
                 link.connection().await?;
             }
             let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;

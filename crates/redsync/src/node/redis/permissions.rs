@@ -69,8 +69,8 @@ impl RedisNode {
             Server::Cluster(cluster) => (Keys::of(name), Some(cluster.link_of(name).await?)),
             _ => (Keys::of(name), None),
         };
-        // Each command is tried on a key that does not exist, so it has no effect. Then each of the lock's keys is
-        // accessed without changing it.
+        // Each command is tried on a key that does not exist, so it has no effect. Then each of the lock's
+        // keys is accessed without changing it.
         let none = keys.none();
         let commands = PROBES
             .iter()

@@ -1,7 +1,7 @@
 //! Enters waiters into a lock's queue, renews their entries, and yields leases; all by `enter.lua`.
 //!
-//! The client subscribes to its channel first, so that it misses no push. If pushes are impossible or unreliable, the
-//! result tells the waiter how often to poll.
+//! The client subscribes to its channel first, so that it misses no push. If pushes are impossible or
+//! unreliable, the result tells the waiter how often to poll.
 
 use std::time::Duration;
 

@@ -14,7 +14,8 @@ use super::faults::refused;
 use crate::node::{Answer, NodeFault};
 use crate::sync::Mutex;
 
-/// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a `MultiplexedConnection` or a `ConnectionManager`.
+/// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a `MultiplexedConnection` or a
+/// `ConnectionManager`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,8 +32,9 @@ use crate::sync::Mutex;
 ///
 /// Waiters poll the server, unless it can notify them: see [`with_pushes`](Self::with_pushes).
 ///
-/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again after it has broken. The other connections of
-/// redsync, which [`Redsync::connect`](crate::Redsync::connect) makes, are faster and notice failovers.
+/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again after it has
+/// broken. The other connections of redsync, which [`Redsync::connect`](crate::Redsync::connect) makes, are
+/// faster and notice failovers.
 pub struct RedisRs<C> {
     name: String,
     connection: C,
@@ -41,10 +43,11 @@ pub struct RedisRs<C> {
     resubscribed_at: AtomicU64,
 }
 
-/// Takes the server's messages from a connection of the redis crate, so that waiters learn of their turn at once.
+/// Takes the server's messages from a connection of the redis crate, so that waiters learn of their turn at
+/// once.
 ///
-/// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to [`RedisRs::with_pushes`]. The connection must use
-/// RESP3 (`?protocol=resp3`).
+/// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to
+/// [`RedisRs::with_pushes`]. The connection must use RESP3 (`?protocol=resp3`).
 #[derive(Clone, Default)]
 pub struct RedisRsPushes(Arc<Mutex<Subscribed>>);
 
@@ -93,7 +96,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         pushes.interrupted();
     }
 
-    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all other commands.
+    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all other
+    /// commands.
     async fn takes_pushes(&self) -> Result<bool, NodeFault> {
         match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
             Ok(Reply::Array(fields)) => {

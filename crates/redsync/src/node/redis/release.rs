@@ -1,7 +1,7 @@
 //! Releases a lease, and hands the lock over to the first waiter.
 //!
-//! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a batch. The release script
-//! handles every other case.
+//! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a batch. The
+//! release script handles every other case.
 
 use super::client::{Command, Effect, Reply};
 use super::compare_delete::Remaining;
@@ -63,8 +63,8 @@ impl RedisNode {
             }
         };
         let mut reply = self.run_on_primary(name, script, keys, arguments).await?;
-        // One call drops a limited number of dead waiters. Only the first call's reply shows whether the token had the
-        // lease.
+        // One call drops a limited number of dead waiters. Only the first call's reply shows whether the
+        // token had the lease.
         let (mut first, mut repeated_calls) = (None, RepeatedCalls::default());
         while let Reply::Int(unfinished @ UNFINISHED..) = reply {
             // Boxed, to keep the future small for the usual release.

@@ -1,5 +1,5 @@
-//! Parses the replies of scripts, and converts numbers to script arguments. The header of each `.lua` file defines its
-//! reply.
+//! Parses the replies of scripts, and converts numbers to script arguments. The header of each `.lua` file
+//! defines its reply.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
     is_complete.then_some(Entered::new(places, holder_with_time(holder).ok()?, u64::try_from(*micros).ok()?))
 }
 
-/// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader, milliseconds left, …}, token, ticket, token,
-/// ticket, …}`.
+/// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader, milliseconds
+/// left, …}, token, ticket, token, ticket, …}`.
 pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
     let Reply::Array(parts) = reply else { return None };
     let [

@@ -1,5 +1,5 @@
-//! The state of `failover` during a takeover: the connection to the former primary, and for each lease whether it has
-//! reached the new one.
+//! The state of `failover` during a takeover: the connection to the former primary, and for each lease
+//! whether it has reached the new one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -82,8 +82,8 @@ impl Takeovers {
         Arc::clone(self.after(predecessor).link.get_or_insert_with(|| Arc::new(Link::unreported(address))))
     }
 
-    /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each failed extension would
-    /// send another.
+    /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each failed
+    /// extension would send another.
     pub(crate) fn may_query_settings(&mut self) -> bool {
         let now = SystemClock.now();
         let is_due =

@@ -22,15 +22,15 @@ use crate::sys;
 
 /// Held while a database file is created and opened.
 ///
-/// POSIX drops all locks of a process on a file when the process closes any descriptor of that file. So no thread may
-/// close a descriptor of a database that SQLite has already opened in this process.
+/// POSIX drops all locks of a process on a file when the process closes any descriptor of that file. So no
+/// thread may close a descriptor of a database that SQLite has already opened in this process.
 pub(super) fn opening() -> MutexGuard<'static, ()> {
     static OPENING: Mutex<()> = Mutex::new(());
     OPENING.lock()
 }
 
-/// Creates the database file if there is none, checks all three files, and returns the database's path without symbolic
-/// links in its directories.
+/// Creates the database file if there is none, checks all three files, and returns the database's path
+/// without symbolic links in its directories.
 pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault> {
     let path = without_links(path)?;
     create(&path, access).map_err(|error| cannot_create(&path, error))?;
@@ -88,10 +88,11 @@ fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
 
 /// Replaces an alias by the file's own name. A symbolic link stays, and is refused.
 ///
-/// SAFETY RULE: Windows also opens `production.db` as `PRODUC~1.DB`. SQLite would keep a log for each name, and both would grant
-/// the same lock.
+/// SAFETY RULE: Windows also opens `production.db` as `PRODUC~1.DB`. SQLite would keep a log for each name,
+/// and both would grant the same lock.
 fn with_real_name(path: PathBuf) -> PathBuf {
-    // Resolves the directories separately, because Windows may spell a long path with a prefix that its shorter directory lacks.
+    // Resolves the directories separately, because Windows may spell a long path with a prefix that its
+    // shorter directory lacks.
     let directory = |file: &Path| sys::real_path(file.parent()?).ok();
     match sys::real_path(&path) {
         Ok(real) if directory(&real) == directory(&path) && !path.is_symlink() => real,
@@ -122,8 +123,8 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
 
 /// Returns the name of a file beside `path` that differs from it only in its percent-encoding.
 ///
-/// SAFETY RULE: one of two clients may write `my locks.db` and the other `my%20locks.db`. With a store each, both would get
-/// the same lock. No name is decoded, because stores with a `%` in their names exist.
+/// SAFETY RULE: one of two clients may write `my locks.db` and the other `my%20locks.db`. With a store each,
+/// both would get the same lock. No name is decoded, because stores with a `%` in their names exist.
 fn differently_encoded_name(path: &Path) -> Option<OsString> {
     let decoded = |name: &OsStr| percent_decode(name.as_encoded_bytes()).collect::<Vec<u8>>();
     let own = decoded(path.file_name()?);

@@ -1,7 +1,7 @@
 //! Loads a [`Lock`] from the file, and saves what a step has changed.
 //!
-//! A push is stored in a column of the waiter's row, which the waiter's process polls. So a step writes only the rows
-//! that it has changed: another reader's row may hold a push that its process has not seen yet.
+//! A push is stored in a column of the waiter's row, which the waiter's process polls. So a step writes only
+//! the rows that it has changed: another reader's row may hold a push that its process has not seen yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::protocol::{Fence, Instant, LockName, Token};
 pub(super) type FileStep<'a, 'q> = Step<'a, TokenText, FileQueue<'q>>;
 
 impl Change<'_> {
-    /// Runs one request on one name. If the request is `about` one token, only the readers that it can affect are loaded.
+    /// Runs one request on one name. If the request is `about` one token, only the readers that it can affect
+    /// are loaded.
     pub(super) fn step<T>(
         &self,
         name: &LockName,
@@ -63,7 +64,8 @@ impl Change<'_> {
         }
 
         if lock.readers != former.readers {
-            // Readers that have crashed leave their rows behind. No row of a former lease counts for a new one.
+            // Readers that have crashed leave their rows behind. No row of a former lease counts for a new
+            // one.
             let over = if former.readers.is_empty() { i64::MAX } else { self.now };
             self.execute("DELETE FROM redsync_readers WHERE name = ?1 AND ends <= ?2", (name, over))?;
         }
@@ -136,9 +138,9 @@ pub(super) fn load_lease(
     Ok((lock, now))
 }
 
-/// Selects all readers if `?3` is null. Otherwise selects the reader `?3`, the readers that are also in the queue,
-/// which a hand-over may reach, and the other reader whose lease ends last, which determines the end of the shared
-/// lease.
+/// Selects all readers if `?3` is null. Otherwise selects the reader `?3`, the readers that are also in the
+/// queue, which a hand-over may reach, and the other reader whose lease ends last, which determines the end
+/// of the shared lease.
 const READERS: &str = "SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2 AND ?3 IS NULL
     UNION ALL SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2
         AND token IN (SELECT ?3 UNION ALL SELECT token FROM redsync_line WHERE name = ?1)

@@ -1,7 +1,9 @@
-//! Delivers pushes to this process's waiters by polling the file, because SQLite cannot notify other processes.
+//! Delivers pushes to this process's waiters by polling the file, because SQLite cannot notify other
+//! processes.
 //!
-//! While there are waiters, the poller reads SQLite's change counter. If the file has changed, it reads the hand-overs
-//! and releases since the last poll, and calls the listeners. The interval backs off from 1 ms while no queue moves.
+//! While there are waiters, the poller reads SQLite's change counter. If the file has changed, it reads the
+//! hand-overs and releases since the last poll, and calls the listeners. The interval backs off from 1 ms
+//! while no queue moves.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -93,7 +95,8 @@ impl Poller {
         self.has_changed_file = true;
     }
 
-    /// Polls the file if a poll is due or this node has changed it, and notifies waiters. No transaction may be under way.
+    /// Polls the file if a poll is due or this node has changed it, and notifies waiters. No transaction may
+    /// be under way.
     pub(super) fn poll(&mut self, store: &mut Store) {
         let now = self.clock.now();
         if self.waiters.is_empty() || !self.has_changed_file && now < self.due {
@@ -125,8 +128,8 @@ impl Poller {
         let _ = store.leave(&keys);
     }
 
-    /// Notifies waiters of what happened since the last poll. Returns true if a queue has moved. Renewed queue entries
-    /// and locks without waiters change the file too, but do not count.
+    /// Notifies waiters of what happened since the last poll. Returns true if a queue has moved. Renewed
+    /// queue entries and locks without waiters change the file too, but do not count.
     fn notify(&mut self, store: &mut Store) -> Result<bool, NodeFault> {
         let version = store.version()?;
         if self.version == Some(version) && !self.has_changed_file {

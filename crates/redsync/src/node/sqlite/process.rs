@@ -6,8 +6,8 @@ use crate::sys;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Process {
     pub(super) pid: i64,
-    /// The PID namespace, because each container numbers its own processes. `None` if the system does not show it. Then
-    /// other processes never consider this one ended.
+    /// The PID namespace, because each container numbers its own processes. `None` if the system does not
+    /// show it. Then other processes never consider this one ended.
     pub(super) namespace: Option<i64>,
     /// The start time by the kernel's count, because the kernel reuses PIDs. `None` if the system does not
     /// show it.
@@ -25,8 +25,8 @@ impl Process {
         if self == observer || self.namespace.is_none() || self.namespace != observer.namespace {
             return false;
         }
-        // If the observer cannot read its own start time, its `/proc` may belong to another namespace. So start times
-        // are not compared.
+        // If the observer cannot read its own start time, its `/proc` may belong to another namespace. So
+        // start times are not compared.
         sys::has_ended(self.pid, observer.begun.and(self.begun))
     }
 }

@@ -1,11 +1,12 @@
 //! Reserves disk space for renewals.
 //!
-//! A renewal appends pages to the log (`-wal`). SQLite copies them to the database later. Neither file can grow on a
-//! full disk. So before a grant, the log has `wal::RESERVED_BYTES` bytes on disk, and the database has free pages on
-//! disk. When the log reaches its end on a full disk, it is copied to the database and overwritten from the start.
+//! A renewal appends pages to the log (`-wal`). SQLite copies them to the database later. Neither file can
+//! grow on a full disk. So before a grant, the log has `wal::RESERVED_BYTES` bytes on disk, and the database
+//! has free pages on disk. When the log reaches its end on a full disk, it is copied to the database and
+//! overwritten from the start.
 //!
-//! This reserves nothing on file systems with copy-on-write (btrfs, ZFS), or without `fallocate`. If blocks are smaller
-//! than 4 KiB, it does not reserve all of `-shm`.
+//! This reserves nothing on file systems with copy-on-write (btrfs, ZFS), or without `fallocate`. If blocks
+//! are smaller than 4 KiB, it does not reserve all of `-shm`.
 
 use super::store::Store;
 use crate::node::NodeFault;
@@ -54,8 +55,8 @@ impl Store {
 
     fn reserve_log(&mut self) -> Result<(), NodeFault> {
         let log = super::files::beside(self.file(), "-wal");
-        // SQLite ignores what follows the last change in the log. Its locks are on the other two files, so closing this
-        // one drops none.
+        // SQLite ignores what follows the last change in the log. Its locks are on the other two files, so
+        // closing this one drops none.
         crate::sys::reserve(&log, super::wal::RESERVED_BYTES).map_err(|error| {
             super::faults::fault(error, |error| match error.kind() {
                 std::io::ErrorKind::StorageFull => format!("the disk that {} is on is full", log.display()),

@@ -1,7 +1,7 @@
 //! Keeps the run records of jobs through a reboot, which ends all other leases.
 //!
-//! A record stays an ordinary row, so that older versions read and remove it. If one of them is the first to open
-//! the file after a reboot, it removes the records with the locks.
+//! A record stays an ordinary row, so that older versions read and remove it. If one of them is the first to
+//! open the file after a reboot, it removes the records with the locks.
 
 use rusqlite::Connection;
 

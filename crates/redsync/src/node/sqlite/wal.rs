@@ -1,8 +1,9 @@
 //! SQLite's write-ahead log: the file `-wal`.
 //!
-//! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another one writes: the "WAL-reset
-//! bug". A lost lease means two holders. A program's other dependencies may select such a version. Then SQLite never copies
-//! the log by itself, and this file excludes all writers during each copy.
+//! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another one
+//! writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies may select
+//! such a version. Then SQLite never copies the log by itself, and this file excludes all writers during each
+//! copy.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,8 +26,8 @@ pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "wal_autocheckpoint", if has_reset_bug() { 0 } else { PAGES })
 }
 
-/// Keeps the log short if SQLite does not. It copies at random, because a short-lived process would never reach a fixed
-/// count of changes.
+/// Keeps the log short if SQLite does not. It copies at random, because a short-lived process would never
+/// reach a fixed count of changes.
 pub(super) fn before_change(connection: &Connection, file: &Path) {
     if has_reset_bug() && rand::random_ratio(1, CHANGES) {
         // If this copy fails, the log grows until the next one.
@@ -43,8 +44,8 @@ pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite:
     checkpoint(connection, how)
 }
 
-/// Copies the log while a second connection has the write lock. A FULL checkpoint is no substitute: if the write lock
-/// is busy, it continues without it.
+/// Copies the log while a second connection has the write lock. A FULL checkpoint is no substitute: if the
+/// write lock is busy, it continues without it.
 pub(super) fn copy_without_writers(
     connection: &Connection,
     file: &Path,

@@ -6,7 +6,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::host::is_host;
 use super::parameters::{Meaning, Setting};
 
-/// Returns the URL that a connection string stands for. The error is the reason why it is invalid, and quotes no value.
+/// Returns the URL that a connection string stands for. The error is the reason why it is invalid, and quotes
+/// no value.
 pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let refuse = |reason: &str| format!("{reason}; {AS_URL}");
     let (mut hosts, mut user, mut password, mut database) = (Vec::new(), "", "", "");

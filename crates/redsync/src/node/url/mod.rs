@@ -40,8 +40,8 @@ impl fmt::Display for InvalidUrl {
 
 impl std::error::Error for InvalidUrl {}
 
-/// Returns the URL that `text` stands for: without blanks, a byte order mark and quotes around it. A connection string
-/// becomes a URL.
+/// Returns the URL that `text` stands for: without blanks, a byte order mark and quotes around it. A
+/// connection string becomes a URL.
 pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     let mut url = text.trim_matches(is_blank);
     while let Some(inner) = unquoted(url) {
@@ -58,8 +58,8 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
 
 /// Returns what messages may show of a node's address: its scheme, hosts, ports, database or path.
 ///
-/// Never shows users, passwords and parameters. If any other part of `url` is not understood, it could be a misplaced
-/// password, so only the scheme is shown.
+/// Never shows users, passwords and parameters. If any other part of `url` is not understood, it could be a
+/// misplaced password, so only the scheme is shown.
 pub fn redacted(url: &str) -> String {
     let Ok(url) = read(url) else { return HIDDEN.to_owned() };
     if let Some(shown) = ServerUrl::read(&url).ok().and_then(|url| url.shown()) {
@@ -74,7 +74,8 @@ pub fn redacted(url: &str) -> String {
 fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     let scheme = scheme.to_ascii_lowercase();
     let (address, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-    // Without percent-encoding, a password may hold these characters. What looks like the host is then the start of the password.
+    // Without percent-encoding, a password may hold these characters. What looks like the host is then the
+    // start of the password.
     if rest.contains('#') || !parameters.split('&').all(|part| part.is_empty() || is_parameter(part)) {
         return None;
     }

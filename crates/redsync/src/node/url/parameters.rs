@@ -1,8 +1,8 @@
 //! The parameters of a server's URL, under all names that Redis clients have for them.
 //!
-//! One table serves all schemes, and connection strings. There are three kinds of parameters: settings, tuning options
-//! of other clients, and features that redsync lacks. Tuning options are ignored. The last kind is refused, because
-//! ignoring it could put a lock under another key, or weaken TLS.
+//! One table serves all schemes, and connection strings. There are three kinds of parameters: settings,
+//! tuning options of other clients, and features that redsync lacks. Tuning options are ignored. The last
+//! kind is refused, because ignoring it could put a lock under another key, or weaken TLS.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ pub(crate) enum Meaning {
 }
 
 impl Meaning {
-    /// Returns the table's spelling of `name`, and its meaning. Ignores case and the separators between words.
+    /// Returns the table's spelling of `name`, and its meaning. Ignores case and the separators between
+    /// words.
     pub(crate) fn of(name: &str) -> Option<(&'static str, Self)> {
         fn letters(name: &str) -> impl Iterator<Item = u8> {
             name.bytes().filter(|byte| !b"_-.[]".contains(byte)).map(|byte| byte.to_ascii_lowercase())
@@ -100,7 +101,8 @@ impl Setting {
 pub(crate) struct Parameters(BTreeMap<Setting, (&'static str, String)>);
 
 impl Parameters {
-    /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave it. The error quotes no value.
+    /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave it. The
+    /// error quotes no value.
     pub(crate) fn set(&mut self, setting: Setting, source: &'static str, value: &str) -> Result<(), String> {
         if value.is_empty() && setting.is_login() {
             return Ok(());
@@ -144,8 +146,8 @@ pub(crate) const AS_SENTINELS: &str =
 
 pub(crate) const AS_CLUSTER: &str = "for a cluster, write redis+cluster://HOST,HOST";
 
-/// The first name of a row is redsync's own. The others are those of redis-py, go-redis, ioredis, Lettuce, redis-rs, Celery,
-/// Predis, Symfony and StackExchange.Redis.
+/// The first name of a row is redsync's own. The others are those of redis-py, go-redis, ioredis, Lettuce,
+/// redis-rs, Celery, Predis, Symfony and StackExchange.Redis.
 const TABLE: &[(Meaning, &str)] = &[
     (Meaning::Sets(Setting::Database), "db database dbindex virtual_host defaultDatabase"),
     (Meaning::Sets(Setting::User), "user username"),

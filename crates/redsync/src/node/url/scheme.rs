@@ -73,5 +73,6 @@ pub(in crate::node) fn split(url: &str) -> Option<(&str, &str)> {
     rest.strip_prefix("//").filter(|_| is_known).map(|rest| (scheme, rest))
 }
 
-/// Unsupported schemes that people often try. Messages may quote these, but no unknown scheme, which could be a secret.
+/// Unsupported schemes that people often try. Messages may quote these, but no unknown scheme, which could be
+/// a secret.
 const OTHERS: [&str; 4] = ["http", "https", "file", "sentinel"];

@@ -1,8 +1,8 @@
 //! Parses the URL of a Redis or Valkey server, without reading the files that it names.
 //!
-//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Parameters`], which refuses
-//! a contradiction. Error messages never quote a value, because a password without percent-encoding may spill into any
-//! part of a URL.
+//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Parameters`],
+//! which refuses a contradiction. Error messages never quote a value, because a password without
+//! percent-encoding may spill into any part of a URL.
 
 use std::net::Ipv6Addr;
 
@@ -74,7 +74,8 @@ impl<'a> ServerUrl<'a> {
         Ok(url)
     }
 
-    /// Returns the URL in redsync's own spelling, without login and parameters. `None` if even that may show a password.
+    /// Returns the URL in redsync's own spelling, without login and parameters. `None` if even that may show
+    /// a password.
     pub(crate) fn shown(&self) -> Option<String> {
         let is_safe_to_show = match self.scheme.kind {
             Kind::Socket => !has_password(self.path),
@@ -105,7 +106,8 @@ impl<'a> ServerUrl<'a> {
         decoded(self.path)
     }
 
-    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of a password.
+    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of a
+    /// password.
     fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), String> {
         let scheme = self.scheme;
         match scheme.kind {
@@ -182,7 +184,8 @@ impl<'a> ServerUrl<'a> {
         Ok(())
     }
 
-    /// Refuses a value that seems to contain another URL or parameter. A second node or `ssl=true` must not be silently ignored.
+    /// Refuses a value that seems to contain another URL or parameter. A second node or `ssl=true` must not
+    /// be silently ignored.
     fn check_value(&self, name: &str, meaning: Meaning, encoded: &str) -> Result<(), String> {
         let is_login = matches!(meaning, Meaning::Sets(setting) if setting.is_login());
         let is_tuning = meaning == Meaning::Tuning;
@@ -210,7 +213,8 @@ impl<'a> ServerUrl<'a> {
         }
     }
 
-    /// `is_lettuce` is true for `redis-sentinel://`, where a path of digits is a database number, not the primary's name.
+    /// `is_lettuce` is true for `redis-sentinel://`, where a path of digits is a database number, not the
+    /// primary's name.
     fn read_path(&mut self, is_lettuce: bool) -> Result<(), String> {
         let mut path = self.path.trim_matches('/');
         match self.scheme.kind {
@@ -399,7 +403,8 @@ fn is_number(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Percent-decodes `text`. Drops tabs and line ends, which are not part of a URL (WHATWG URL Standard, "basic URL parser").
+/// Percent-decodes `text`. Drops tabs and line ends, which are not part of a URL (WHATWG URL Standard, "basic
+/// URL parser").
 fn decoded(text: &str) -> Result<String, String> {
     let text = text.replace(['\t', '\n', '\r'], "");
     let decoded = percent_decode_str(&text).decode_utf8();

@@ -1,4 +1,5 @@
-//! Finds the leader by inspecting the election's lock at an interval. It remembers the largest term, and never reports an earlier one.
+//! Finds the leader by inspecting the election's lock at an interval. It remembers the largest term, and
+//! never reports an earlier one.
 
 use std::fmt;
 use std::time::Duration;
@@ -30,11 +31,12 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// It polls all nodes every second while a caller waits in [`next`](Observer::next); [`every`](Observer::every) sets another
-/// interval. So it notices a new leader up to one interval late, and up to a second later still if a node hangs.
+/// It polls all nodes every second while a caller waits in [`next`](Observer::next);
+/// [`every`](Observer::every) sets another interval. So it notices a new leader up to one interval late, and
+/// up to a second later still if a node hangs.
 ///
-/// **The answer may be out of date** when it arrives. Use it to find the leader, for example its address. To decide who may
-/// write, let the resource compare [terms](crate::Leadership::term).
+/// **The answer may be out of date** when it arrives. Use it to find the leader, for example its address. To
+/// decide who may write, let the resource compare [terms](crate::Leadership::term).
 #[derive(Clone, Debug)]
 #[must_use = "an observer asks nothing until `next` is awaited"]
 pub struct Observer {
@@ -57,8 +59,8 @@ pub enum LeaderState {
     /// No candidate: the lock is free.
     Vacant,
     /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the answer if the
-    /// holder's term is no larger than that of an earlier leader that this observer has seen. Then the holder took the lock without a
-    /// fence, or nodes have lost data.
+    /// holder's term is no larger than that of an earlier leader that this observer has seen. Then the holder
+    /// took the lock without a fence, or nodes have lost data.
     Unknown,
 }
 
@@ -88,7 +90,8 @@ impl Observer {
         Self { interval: interval.max(Self::MIN_INTERVAL), ..self }
     }
 
-    /// Returns who leads, as soon as that differs from the last answer. The first call returns the present state.
+    /// Returns who leads, as soon as that differs from the last answer. The first call returns the present
+    /// state.
     ///
     /// It misses a leader whose whole term lies between two polls, and never goes back to a smaller term.
     ///
@@ -115,7 +118,8 @@ impl Observer {
         }
     }
 
-    /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with a larger term.
+    /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with a larger
+    /// term.
     fn admitted(&mut self, state: LeaderState) -> LeaderState {
         if let LeaderState::Led(leader) = &state {
             match &self.newest {

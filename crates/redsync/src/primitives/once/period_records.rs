@@ -1,7 +1,7 @@
 //! The records of a job that runs once in each period (protocol §12).
 //!
-//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls it a *mark*.
-//! Only the next run releases it.
+//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls it a
+//! *mark*. Only the next run releases it.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ impl RunRecords {
                 let (job, waited) = (self.job.clone(), waited());
                 async move {
                     let mut stored = NodeRecords::read(&*node, &job, period).await?;
-                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between then shows in the uptime.
+                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between
+                    // then shows in the uptime.
                     if is_guarded {
                         stored.run.uptime =
                             effective_uptime(&*node, &job, period, stored.micros, waited).await?;
@@ -70,21 +71,24 @@ impl RunRecords {
         }
     }
 
-    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the caller should not wait for that.
+    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the caller
+    /// should not wait for that.
     ///
-    /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one more. A longer wait would hold
-    /// the lock without visible progress, and move the run far from its scheduled time.
+    /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one more. A
+    /// longer wait would hold the lock without visible progress, and move the run far from its scheduled
+    /// time.
     pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
         let now = self.engine.clock.now();
         let most = now + self.expiry() * 2;
         let limit = self.config.options().wait.end(now).map_or(most, |end| end.min(most));
-        // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have run just before the caller arrived.
-        // The extra second is there because servers report their uptime in whole seconds.
+        // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have run just
+        // before the caller arrived. The extra second is there because servers report their uptime in whole
+        // seconds.
         (!self.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
     }
 
-    /// Records a call that found `status`. Skips it if the last or the current run began less than a third of a period ago,
-    /// because callers that arrive together count as one call.
+    /// Records a call that found `status`. Skips it if the last or the current run began less than a third of
+    /// a period ago, because callers that arrive together count as one call.
     pub(super) async fn record_call(&self, status: &JobStatus) -> Result<(), Error> {
         let Rule::Period(period) = self.rule else { return Ok(()) };
         let age = match status {
@@ -129,7 +133,8 @@ struct NodeRecords {
     micros: u64,
     /// All run records on the node, the latest first.
     records: Vec<(LockName, Holder)>,
-    /// True if the latest record identifies only a period, not the start of a run. The job is then never due early.
+    /// True if the latest record identifies only a period, not the start of a run. The job is then never due
+    /// early.
     needs_whole_period: bool,
 }
 
@@ -164,10 +169,11 @@ impl NodeRecords {
     }
 }
 
-/// Returns for how long `node` has lost no record that matters to a caller that has `waited`. `micros` is the node's clock.
+/// Returns for how long `node` has lost no record that matters to a caller that has `waited`. `micros` is the
+/// node's clock.
 ///
-/// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this reads the uptime of each record's
-/// server, not that of the lock's.
+/// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this reads the
+/// uptime of each record's server, not that of the lock's.
 async fn effective_uptime(
     node: &dyn Node,
     job: &LockName,
@@ -193,7 +199,8 @@ async fn effective_uptime(
     Ok(least.map_or(Uptime::Unbroken, Uptime::AtLeast))
 }
 
-/// Writes the record of a run that began `ago` to one node. A node that has the record of a later run keeps that one.
+/// Writes the record of a run that began `ago` to one node. A node that has the record of a later run keeps
+/// that one.
 pub(super) async fn write_on(
     node: &dyn Node,
     job: &LockName,
@@ -206,7 +213,8 @@ pub(super) async fn write_on(
     if let Some((name, _)) = later {
         return uptime_if(node.may_fail_over(), node, name).await;
     }
-    // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide the loss of the new record.
+    // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide the loss
+    // of the new record.
     for (name, holder) in stored.records.iter().filter(|(_, holder)| holder.token() != claim.token.as_str()) {
         if let Ok(token) = Token::from_text(holder.token()) {
             node.release(name, &token, Succession::HandOver).await?;

@@ -31,7 +31,8 @@ pub(super) struct RunRecords {
     pub(super) engine: Arc<Engine>,
     pub(super) job: LockName,
     pub(super) rule: Rule,
-    /// The template for writing a record. The record's name and expiry depend on the time, and are set for each write.
+    /// The template for writing a record. The record's name and expiry depend on the time, and are set for
+    /// each write.
     pub(super) config: AttemptConfig,
     pub(super) at_most_once: bool,
     /// What to do if no node can say whether the job has run. `None` for an error.
@@ -60,15 +61,18 @@ pub(super) struct Due {
     pub(super) guess: Option<Guess>,
 }
 
-/// Why a job runs although the nodes cannot say whether it already has, because they are new or lost their data.
+/// Why a job runs although the nodes cannot say whether it already has, because they are new or lost their
+/// data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Guess {
-    /// The nodes have been up since the current period began, by their clocks. The last run may have been just before that.
+    /// The nodes have been up since the current period began, by their clocks. The last run may have been
+    /// just before that.
     NewPeriod,
     /// [`Once::run_if_unknown`](crate::Once::run_if_unknown) says so.
     RunIfUnknown,
-    /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until the job was due in any case.
+    /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until the job was
+    /// due in any case.
     Waited,
     /// The job has a schedule, and the nodes have started since five minutes before its time.
     Restarted,
@@ -78,8 +82,8 @@ pub enum Guess {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) at: Instant,
-    /// Whether the nodes had a recent call on record at that time. `None` if they could not decide. This is saved because later
-    /// queries also see the caller's own call.
+    /// Whether the nodes had a recent call on record at that time. `None` if they could not decide. This is
+    /// saved because later queries also see the caller's own call.
     pub(super) is_called: Option<bool>,
     /// True if the nodes could not decide at the real arrival. `at` is then the later time at which they can.
     pub(super) has_waited_out_doubt: bool,
@@ -127,9 +131,11 @@ impl RunRecords {
         Ok(Self { engine, job, rule, config, at_most_once, runs_if_unknown, limit })
     }
 
-    /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and learns whether the job was due then.
+    /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and learns whether
+    /// the job was due then.
     ///
-    /// While the nodes cannot decide, a holder retries for one expiry. Any other caller retries until its wait's deadline, if it has one.
+    /// While the nodes cannot decide, a holder retries for one expiry. Any other caller retries until its
+    /// wait's deadline, if it has one.
     pub(super) async fn query(&self, arrival: Option<Arrival>) -> Result<JobStatus, Error> {
         let began = self.engine.begin_call()?;
         let end = match arrival {
@@ -222,8 +228,8 @@ impl RunRecords {
                     }
                 });
             let engine = Arc::clone(&self.engine);
-            // SAFETY RULE (protocol §12): a write does not count during a failover, while another server may answer for the node
-            // without the record.
+            // SAFETY RULE (protocol §12): a write does not count during a failover, while another server may
+            // answer for the node without the record.
             let on_reply = move |index: usize, returned| {
                 let wait = match returned? {
                     Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
@@ -247,7 +253,8 @@ impl RunRecords {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
     }
 
-    /// A query takes two round trips. It gets some time even at the limit, because the caller may have the lock.
+    /// A query takes two round trips. It gets some time even at the limit, because the caller may have the
+    /// lock.
     pub(super) fn query_timeout(&self) -> Duration {
         let least = (self.engine.patience(&self.config.settings, self.limit) * 2).max(RequestTimeout::LEAST);
         self.timeout().min(self.engine.time_until(self.limit.end()).max(least))
@@ -266,5 +273,6 @@ pub(super) fn named<T>(name: Result<T, InvalidOption>) -> Result<T, NodeFault> {
     name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
 }
 
-/// How many requests a query or write sends to a node in sequence. Its time-out is this multiple of a request's.
+/// How many requests a query or write sends to a node in sequence. Its time-out is this multiple of a
+/// request's.
 const SEQUENTIAL_REQUESTS: u32 = 6;

@@ -1,7 +1,8 @@
 //! A schedule in its time zone, and its times.
 //!
-//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end of the gap, and
-//! one that they repeat counts the first time. A schedule with `*` for its minute or hour follows the clocks.
+//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end of the gap,
+//! and one that they repeat counts the first time. A schedule with `*` for its minute or hour follows the
+//! clocks.
 
 use std::env;
 use std::time::Duration;

@@ -21,8 +21,8 @@ impl RunRecords {
                 async move {
                     let began = clock.now();
                     let stored = NodeRecords::read(&*node, &job).await?;
-                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between then
-                    // shows in the uptime. In a cluster, each name may be on another server.
+                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between
+                    // then shows in the uptime. In a cluster, each name may be on another server.
                     let (one, other) =
                         tokio::try_join!(node.uptime(&stored.names[0]), node.uptime(&stored.names[1]))?;
                     let took = clock.now().saturating_since(began);
@@ -72,8 +72,8 @@ impl RunRecords {
         Ok(JobStatus::Due(Due { guess: Some(guess), ..due }))
     }
 
-    /// Waits until the nodes accept a run that is `early_by` their clocks. `None` if the clocks differ by more
-    /// than the tolerance, or if the caller's wait ends first.
+    /// Waits until the nodes accept a run that is `early_by` their clocks. `None` if the clocks differ by
+    /// more than the tolerance, or if the caller's wait ends first.
     pub(super) async fn wait_for_clocks(&self, early_by: Duration) -> Option<()> {
         let (Rule::Time(time), now) = (self.rule, self.engine.clock.now()) else { return None };
         let is_in_time = self.config.options().wait.end(now).is_none_or(|end| now + early_by < end);
@@ -113,8 +113,8 @@ impl NodeRecords {
         Ok(Self { names, holders, runs, clock })
     }
 
-    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was written under a
-    /// wrong clock, and would make all calls until its time skip the job in silence.
+    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was written under
+    /// a wrong clock, and would make all calls until its time skip the job in silence.
     fn record_of_the_future(&self, call: ScheduledTime) -> Option<NodeFault> {
         let (index, last) = ScheduledTime::latest(self.runs)?;
         let limit = self.clock.max(Duration::from_secs(call.time)) + ScheduledTime::TOLERANCE;

@@ -1,7 +1,8 @@
 //! Acquiring a semaphore's slots (protocol §15).
 //!
-//! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door, it collects free slots, and
-//! then it releases the door. So callers get slots in the order of arrival, and two callers never wait for each other's slots.
+//! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door, it
+//! collects free slots, and then it releases the door. So callers get slots in the order of arrival, and two
+//! callers never wait for each other's slots.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,8 +58,8 @@ impl PermitAcquisition {
         let mut options = mutex.options.clone();
         let call = MultiLockCall::begin(&mutex.redsync.waiters, caller, &mut options)?;
         let mut slot = mutex.checked(options.clone())?;
-        // The door is renewed without limit and released without delay, and a caller that loses it just starts again. So its
-        // expiry can be short, which limits how long a crashed caller blocks the others.
+        // The door is renewed without limit and released without delay, and a caller that loses it just
+        // starts again. So its expiry can be short, which limits how long a crashed caller blocks the others.
         let is_short = slot.expiry() <= MAX_DOOR_EXPIRY;
         let door = LockOptions {
             expiry: if is_short { options.expiry } else { MAX_DOOR_EXPIRY },
@@ -117,7 +118,8 @@ impl PermitAcquisition {
         self.end(tried)
     }
 
-    /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore has another number of slots.
+    /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore has another
+    /// number of slots.
     async fn with_capacity_lease(
         &self,
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
@@ -216,16 +218,18 @@ impl PermitAcquisition {
         }
     }
 
-    /// Waits in the queues of all slots that are not in `held`, until the caller has enough. Returns `None` if it has lost the door or
-    /// a slot meanwhile.
+    /// Waits in the queues of all slots that are not in `held`, until the caller has enough. Returns `None`
+    /// if it has lost the door or a slot meanwhile.
     ///
-    /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers could each keep what the other needs.
+    /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers could each
+    /// keep what the other needs.
     async fn collect_behind(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         if self.slots.number() > SCAN_THRESHOLD {
             // With many slots, one is often free. A scan finds it sooner than entering every queue would.
             self.scan_for_free(&mut held, &mut Vec::new()).await;
         }
-        // If the deadline leaves the nodes too little time to reply, report `Taken`, not `NoQuorum`. They have just granted the door.
+        // If the deadline leaves the nodes too little time to reply, report `Taken`, not `NoQuorum`. They
+        // have just granted the door.
         let is_cut_short = self.call.time_left() < self.slot.timeout();
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
@@ -257,7 +261,8 @@ impl PermitAcquisition {
         Ok(Some(held))
     }
 
-    /// Takes free slots without queueing. Retries after a split vote, in which simultaneous callers each got only a part.
+    /// Takes free slots without queueing. Retries after a split vote, in which simultaneous callers each got
+    /// only a part.
     async fn take_free(&self) -> Result<Guards, Error> {
         let mut split_vote = SplitVote::begin(&self.call.engine, &self.slot, None);
         loop {
@@ -270,7 +275,8 @@ impl PermitAcquisition {
             let race = *split_vote.race();
             let may_block_rival = held.iter().len() > 0 || race.is_repeated();
             held.undo_within(Duration::MAX).await;
-            // Slots of later callers may become free, because those callers yield. So may this caller's own, which `is_later` includes.
+            // Slots of later callers may become free, because those callers yield. So may this caller's own,
+            // which `is_later` includes.
             let is_later = |holder: &Holder| race.precedes(holder.token());
             let closed = holders.iter().filter(|holder| !holder.as_ref().is_some_and(is_later)).count();
             let is_split = may_block_rival && closed + self.permits <= self.slots.number() as usize;
@@ -295,8 +301,9 @@ impl PermitAcquisition {
         chosen.iter().map(|slot| slot as u32).collect()
     }
 
-    /// Scans for free slots, and attempts only as many as are missing, so that it takes none that another caller could use.
-    /// Returns the first error other than `Taken`. Fills `holders` for the slots that were not free in the last scan.
+    /// Scans for free slots, and attempts only as many as are missing, so that it takes none that another
+    /// caller could use. Returns the first error other than `Taken`. Fills `holders` for the slots that were
+    /// not free in the last scan.
     async fn scan_for_free(&self, held: &mut Guards, holders: &mut Vec<Option<Holder>>) -> Option<Error> {
         let mut failure = None;
         for _ in 0..MAX_SCANS {

@@ -1,7 +1,7 @@
 //! The lease that records how many slots a semaphore has.
 //!
-//! Its token is made from that number alone. So all callers with the same number renew one lease, and the nodes refuse any other
-//! number. No caller releases it: it expires after the last permit has ended.
+//! Its token is made from that number alone. So all callers with the same number renew one lease, and the
+//! nodes refuse any other number. No caller releases it: it expires after the last permit has ended.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ impl CapacityLease {
     pub(super) fn of(settings: &Settings, slots: Slots) -> Result<Self, InvalidOption> {
         let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
-        // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs two.
+        // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs
+        // two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
         Ok(Self { settings: settings.clone(), slots, claim })
     }
@@ -35,7 +36,8 @@ impl CapacityLease {
         self.claim.clone()
     }
 
-    /// Acquires or renews the lease on a majority of nodes. While too few answer, retries until `end`, or else for one expiry.
+    /// Acquires or renews the lease on a majority of nodes. While too few answer, retries until `end`, or
+    /// else for one expiry.
     pub(super) async fn renew(
         &self,
         engine: &Arc<Engine>,
@@ -46,7 +48,8 @@ impl CapacityLease {
         engine.with_retries(&self.settings, limit, end, || self.renew_once(engine, limit)).await
     }
 
-    /// Renews the lease three times in each expiry while a caller waits. Completes only if the nodes have another number of slots.
+    /// Renews the lease three times in each expiry while a caller waits. Completes only if the nodes have
+    /// another number of slots.
     pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
         loop {
             engine.clock.sleep_until(engine.clock.now() + self.settings.expiry() / 3).await;
@@ -71,7 +74,8 @@ impl CapacityLease {
             .await_majority(&self.settings.name, engine.send_record(&self.claim, timeout), on_reply)
             .await
             .map_err(|error| {
-                // One node with another number is enough: two callers that start together may both fail to get a majority.
+                // One node with another number is enough: two callers that start together may both fail to
+                // get a majority.
                 let other = error.nodes().iter().find_map(|error| match error {
                     NodeError::Taken { holder, .. } => Slots::in_token(holder.token()),
                     _ => None,

@@ -28,8 +28,8 @@ pub(crate) fn create_file(path: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Creates a file under a temporary name, sets its mode, and then renames it. So another user never finds the file with
-/// a mode that denies access.
+/// Creates a file under a temporary name, sets its mode, and then renames it. So another user never finds the
+/// file with a mode that denies access.
 fn publish(path: &Path, mode: u32) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{:016x}", rand::random::<u64>()));
@@ -75,8 +75,8 @@ pub(crate) fn other_names(file: &Path, found: &Metadata) -> Option<String> {
 pub(crate) fn correct_mode(file: &Path, found: &Metadata, access: Access) -> io::Result<()> {
     let present = found.mode() & 0o777;
     let wanted = match access {
-        // Older versions of redsync created files that other users could read. If other users may write to a file, its
-        // owner shared it on purpose.
+        // Older versions of redsync created files that other users could read. If other users may write to a
+        // file, its owner shared it on purpose.
         Access::Private if present & 0o022 == 0 => present & 0o700,
         Access::Private => present,
         Access::Shared(mode) => mode,

@@ -1,6 +1,8 @@
-//! What all Unixes share. The module of each one adds the rest of the contract, and two functions for `files`:
+//! What all Unixes share. The module of each one adds the rest of the contract, and two functions for
+//! `files`:
 //!
-//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of SQLite's locks on the file.
+//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of SQLite's
+//!   locks on the file.
 //! * `rename_exclusively` renames a file or directory in one step, and fails if the new name exists.
 
 #[cfg(feature = "sqlite")]

@@ -36,8 +36,8 @@ pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     Ok(rustix::fs::renameat_with(CWD, from, CWD, to, rustix::fs::RenameFlags::NOREPLACE)?)
 }
 
-/// A link never replaces a file, and a directory never replaces one that has files. A process that finds the file with both names
-/// refuses it for that request.
+/// A link never replaces a file, and a directory never replaces one that has files. A process that finds the
+/// file with both names refuses it for that request.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     match from.is_dir() {

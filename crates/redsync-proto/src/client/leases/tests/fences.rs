@@ -114,7 +114,8 @@ fn doubt_about_what_was_granted_after_a_yield_survives_its_answer() {
         grant(&mut leases, 0, early, Some(fence(5)), at(1));
         let yielded = yields(&mut leases, 0, 100, 8000);
         let place = if is_later { enter(&mut leases, 0, 101, 8000) } else { yielded };
-        // The node took the lease back and granted it to that entry. The push needs confirming, and arrives first.
+        // The node took the lease back and granted it to that entry. The push needs confirming, and arrives
+        // first.
         assert_eq!(leases.pushed(0, place, Some(fence(6)), None, at(102)), Push::Unconfirmed);
 
         leases.queued(0, yielded, at(103));

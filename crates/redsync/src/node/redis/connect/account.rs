@@ -1,5 +1,5 @@
-//! Keeps passwords out of messages. A server or a proxy may quote the password in an error reply, so its text is
-//! searched for every encoding of the password before it is shown.
+//! Keeps passwords out of messages. A server or a proxy may quote the password in an error reply, so its text
+//! is searched for every encoding of the password before it is shown.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -77,7 +77,8 @@ impl Account {
     }
 }
 
-/// Returns how many bytes at the start of `text` quote `secret`, or a prefix that is too long to be a coincidence.
+/// Returns how many bytes at the start of `text` quote `secret`, or a prefix that is too long to be a
+/// coincidence.
 fn quoted_at_start(text: &str, secret: &str) -> usize {
     let same = text.chars().zip(secret.chars()).take_while(|(a, b)| a.eq_ignore_ascii_case(b));
     let length: usize = same.map(|(letter, _)| letter.len_utf8()).sum();

@@ -1,5 +1,5 @@
-//! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover settings. The URL's
-//! syntax is parsed in `node::url::server`.
+//! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover settings.
+//! The URL's syntax is parsed in `node::url::server`.
 
 use std::path::{Path, PathBuf};
 #[cfg(feature = "tls")]
@@ -38,7 +38,8 @@ pub(crate) enum Failover {
     Never,
     /// The URL says `failover=off`: the user accepts whichever server takes writes.
     Off,
-    /// A former primary that is cut off may go on granting for this long. `None`: for as long as its configuration says.
+    /// A former primary that is cut off may go on granting for this long. `None`: for as long as its
+    /// configuration says.
     Possible(Option<Duration>),
 }
 
@@ -56,7 +57,8 @@ pub(crate) enum Target {
     SentinelPrimary(Box<SentinelPrimary>),
 }
 
-/// Reads a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it, unless it is a [`cluster`]'s.
+/// Reads a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it, unless it is a
+/// [`cluster`]'s.
 pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
     let read = || {
         let url = ServerUrl::read(text)?;
@@ -141,8 +143,8 @@ pub(crate) fn cluster(text: &str) -> Result<Option<Members>, InvalidUrl> {
     members.map(Some).map_err(|reason| InvalidUrl::new(text, reason))
 }
 
-/// Returns the login that these three settings give: a user, a password and a password's file. `encoded` is the password as it stands
-/// in the URL.
+/// Returns the login that these three settings give: a user, a password and a password's file. `encoded` is
+/// the password as it stands in the URL.
 fn credentials(settings: &Parameters, names: [Setting; 3], encoded: Option<&str>) -> (Login, Account) {
     let [user, password, file] = names.map(|setting| settings.value(setting));
     // Without a login, the connection would be the default user's. A user with `nopass` accepts any password.

@@ -1,7 +1,7 @@
 //! Authentication: builds `HELLO`, `AUTH` and `SELECT`, and chooses the credentials for them.
 //!
-//! Credentials from a file or a function may change at any time. The node remembers those that a server last accepted,
-//! and falls back on them if the current ones are unavailable or refused.
+//! Credentials from a file or a function may change at any time. The node remembers those that a server last
+//! accepted, and falls back on them if the current ones are unavailable or refused.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub(crate) struct Login {
     pub(crate) password: Option<String>,
     /// A file with the password, which may change while the program runs.
     pub(crate) password_file: Option<PathBuf>,
-    /// The program's function for user and password, and the node's name for it. It overrides the three fields above.
+    /// The program's function for user and password, and the node's name for it. It overrides the three
+    /// fields above.
     pub(crate) function: Option<(CredentialsFn, String)>,
     /// True for `WORD@` and `USER:@`. If the server refuses such a login, the client tries without one.
     pub(crate) is_optional: bool,
@@ -50,8 +51,8 @@ impl Login {
         Ok(timeout(FETCH_TIMEOUT, self.present()).await.ok().and_then(Result::ok).unwrap_or(accepted))
     }
 
-    /// Returns other credentials than the `refused` ones, if there are any. Either the server does not know the newest
-    /// password yet, or the last accepted one has expired and its successor is slow to fetch.
+    /// Returns other credentials than the `refused` ones, if there are any. Either the server does not know
+    /// the newest password yet, or the last accepted one has expired and its successor is slow to fetch.
     pub(crate) async fn fallback_credentials(&self, refused: &Credentials) -> Option<Credentials> {
         let accepted = self.accepted.lock().clone()?;
         match accepted == *refused {

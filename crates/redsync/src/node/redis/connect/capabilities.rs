@@ -1,8 +1,9 @@
 //! The capabilities of the server behind one connection: which fast paths the client may use there.
 //!
-//! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or Valkey. A proxy may send
-//! a batch to the wrong shard, or report no receivers for a message that it does deliver. So these paths need proof.
-//! Any other server gets `SET NX PX`, one script per lock, and pushes that the waiter confirms.
+//! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or Valkey. A proxy
+//! may send a batch to the wrong shard, or report no receivers for a message that it does deliver. So these
+//! paths need proof. Any other server gets `SET NX PX`, one script per lock, and pushes that the waiter
+//! confirms.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,12 +13,13 @@ use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 
-/// What one connection may use. The handshake decides most of it. The three [`Provable`] fields are tested at their
-/// first use.
+/// What one connection may use. The handshake decides most of it. The three [`Provable`] fields are tested at
+/// their first use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
-    /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself in HELLO, and shows
-    /// its run id, uptime and replication id in INFO. Proxies and compatible servers lack at least one of these.
+    /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself in HELLO,
+    /// and shows its run id, uptime and replication id in INFO. Proxies and compatible servers lack at least
+    /// one of these.
     pub(crate) is_genuine: bool,
     pub(crate) is_cluster: bool,
     /// False if the server cannot notify the client.
@@ -29,18 +31,19 @@ pub(crate) struct Capabilities {
     /// True if that option is also set. Batches and pushes then grant nothing, because no check follows them.
     /// If it is set later, the first refusal replaces the connection.
     pub(crate) checks_each_grant: bool,
-    /// True if the server was a replica when the client last read its role, unless the URL has `failover=off`.
+    /// True if the server was a replica when the client last read its role, unless the URL has
+    /// `failover=off`.
     pub(crate) was_replica: AtomicBool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
-    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6 refuses it. miniredis
-    /// 2.30 returns nil, which would mean a grant. The connection's first acquisition tests it.
+    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6 refuses it.
+    /// miniredis 2.30 returns nil, which would mean a grant. The connection's first acquisition tests it.
     pub(crate) set_get: Provable,
     /// Whether one script reaches all keys; see `batch`.
     pub(crate) unsharded: Provable,
-    /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the script may withdraw a
-    /// grant that the waiter has already received. The first subscription tests it. In a cluster, the channel is in the
-    /// lock's slot, so no test is needed.
+    /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the script may
+    /// withdraw a grant that the waiter has already received. The first subscription tests it. In a cluster,
+    /// the channel is in the lock's slot, so no test is needed.
     pub(crate) counts_receivers: Arc<Provable>,
 }
 

@@ -15,7 +15,8 @@ use std::task::Poll;
 use crate::node::redis::connect::account::Account;
 use crate::protocol::words::decoded;
 
-/// A user and a password for a server: what the function of [`Builder::credentials`](crate::Builder::credentials) returns.
+/// A user and a password for a server: what the function of
+/// [`Builder::credentials`](crate::Builder::credentials) returns.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
     pub(crate) user: Option<String>,
@@ -23,7 +24,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// This user with this password or access token. The user of a server that has only a password is `default`.
+    /// This user with this password or access token. The user of a server that has only a password is
+    /// `default`.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: Some(user.into()), password: Some(password.into()) }
     }

@@ -1,7 +1,7 @@
 //! Opens a connection and prepares it for requests.
 //!
-//! An attempt finds the server, performs the handshake, reads INFO, loads the common scripts and, if the server may
-//! fail over, reads its epoch. While an attempt gets no reply, further ones start in parallel.
+//! An attempt finds the server, performs the handshake, reads INFO, loads the common scripts and, if the
+//! server may fail over, reads its epoch. While an attempt gets no reply, further ones start in parallel.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -34,8 +34,8 @@ use crate::node::redis::{replies, scripts};
 /// The time-out for connecting. Look-ups of addresses and passwords do not count against it.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss, the first attempt
-/// may never complete although the server is back.
+/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss, the first
+/// attempt may never complete although the server is back.
 pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
 /// The largest number of parallel attempts, because each costs memory for a server's first replies. The first
@@ -52,7 +52,8 @@ pub(crate) struct Dialler {
     pub(crate) pushes: Arc<Pushes>,
     /// True if the server has accepted a connection during the present attempt.
     is_connected: AtomicBool,
-    /// How many subscriptions in a row have cost their connection. From [`MAX_FAILED_SUBSCRIPTIONS`] on, waiters poll the server.
+    /// How many subscriptions in a row have cost their connection. From [`MAX_FAILED_SUBSCRIPTIONS`] on,
+    /// waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
     pub(crate) lookups: Lookups,
     pub(crate) predecessors: Arc<Predecessors>,
@@ -242,8 +243,8 @@ impl Dialler {
         Ok(Dialled { connection: Arc::new(connection), is_gone, server_info })
     }
 
-    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the server counts
-    /// its receivers, and its grants need no check. Setting `gone` ends the connection.
+    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the server
+    /// counts its receivers, and its grants need no check. Setting `gone` ends the connection.
     fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
         let (counts_receivers, is_lax) =
             (Arc::clone(&capabilities.counts_receivers), capabilities.checks_each_grant);
@@ -265,11 +266,11 @@ impl Dialler {
     }
 }
 
-/// Returns the future that logs an open connection in again whenever the credentials change. `None` if they cannot
-/// change.
+/// Returns the future that logs an open connection in again whenever the credentials change. `None` if they
+/// cannot change.
 ///
-/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. After a refused login, the
-/// connection goes on with the former credentials, and the client tries again.
+/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. After
+/// a refused login, the connection goes on with the former credentials, and the client tries again.
 fn log_in_again(
     login: Login,
     node: String,

@@ -22,8 +22,8 @@ pub(crate) enum Endpoint {
         /// The host, as its certificate must name it.
         name: rustls::pki_types::ServerName<'static>,
         settings: Arc<TlsSettings>,
-        /// True if a cluster or a sentinel has named the host. If it is an IP address, the certificate may name a host of the URL
-        /// instead.
+        /// True if a cluster or a sentinel has named the host. If it is an IP address, the certificate may
+        /// name a host of the URL instead.
         is_announced: bool,
     },
     Unix(PathBuf),

@@ -1,7 +1,7 @@
 //! The future of one request on an open connection.
 //!
-//! It reports the outcome to the link: a reply, a broken connection, or a time-out if the caller drops it. The link uses
-//! these reports to decide when to replace the connection.
+//! It reports the outcome to the link: a reply, a broken connection, or a time-out if the caller drops it.
+//! The link uses these reports to decide when to replace the connection.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +17,8 @@ use crate::{clock, protocol};
 
 /// The future of a command's reply.
 pub(crate) enum Executing<'a> {
-    /// On an open connection. The future is written by hand because it is on the hot path: each lock polls several of
-    /// them.
+    /// On an open connection. The future is written by hand because it is on the hot path: each lock polls
+    /// several of them.
     Link(Exchange<'a>),
     /// On a connection that has yet to be made, or by another client.
     Boxed(Answer<'a, Reply>),

@@ -1,9 +1,9 @@
-//! The handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`, `SELECT`, and the caller's
-//! first commands.
+//! The handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`, `SELECT`, and the
+//! caller's first commands.
 //!
-//! The client requests RESP3 by `HELLO`, and continues in RESP2 if that is refused. Some proxies close the connection
-//! at a command that they do not know. The client then reconnects, and sends fewer commands each time; see
-//! [`HandshakeMode`].
+//! The client requests RESP3 by `HELLO`, and continues in RESP2 if that is refused. Some proxies close the
+//! connection at a command that they do not know. The client then reconnects, and sends fewer commands each
+//! time; see [`HandshakeMode`].
 
 use std::io;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub(crate) struct Handshake<'a> {
     pub(crate) login: &'a Login,
     pub(crate) account: &'a Account,
     pub(crate) commands: &'a [Command],
-    /// A command with a key, which replaces `commands` if a proxy closes the connection at those. `None` if the caller
-    /// needs their replies.
+    /// A command with a key, which replaces `commands` if a proxy closes the connection at those. `None` if
+    /// the caller needs their replies.
     pub(crate) fallback: Option<&'a Command>,
     /// Called when the server has accepted a connection.
     pub(crate) on_connected: &'a (dyn Fn() + Sync),
@@ -65,8 +65,8 @@ impl Handshake<'_> {
     ///
     /// # Errors
     ///
-    /// Also if a reply is a transient error, such as BUSY. The caller would otherwise take it for a lasting property of
-    /// the server.
+    /// Also if a reply is a transient error, such as BUSY. The caller would otherwise take it for a lasting
+    /// property of the server.
     pub(crate) async fn perform(&self) -> Result<Established, NodeFault> {
         let first = self.login.preferred_credentials().await?;
         let established = match self.perform_as(&first).await {
@@ -105,8 +105,8 @@ impl Handshake<'_> {
         let without_hello = (best == HandshakeMode::Full).then_some(HandshakeMode::WithoutHello);
         for mode in without_hello.into_iter().chain(self.fallback.map(|_| HandshakeMode::KeysOnly)) {
             match self.perform_in(mode, credentials).await {
-                // A load balancer also closes connections while its server is down. The server may be back by now, so
-                // the full handshake gets a second try.
+                // A load balancer also closes connections while its server is down. The server may be back by
+                // now, so the full handshake gets a second try.
                 Ok(established) => {
                     return match self.perform_in(best, credentials).await {
                         Err(Failure::Closed(_)) => Ok(established),

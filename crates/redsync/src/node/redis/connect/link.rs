@@ -1,11 +1,12 @@
 //! A link to one server: it keeps one connection open, replaces it when necessary, and sends requests on it.
 //!
-//! All requests share one multiplexed connection. One task connects at a time. Callers wait for it before their
-//! deadlines begin, and fail fast while the server is known to be down. A connection is replaced if it leaves requests
-//! unanswered, or if its server refuses to write and may have been demoted. This module never sends a request twice.
+//! All requests share one multiplexed connection. One task connects at a time. Callers wait for it before
+//! their deadlines begin, and fail fast while the server is known to be down. A connection is replaced if it
+//! leaves requests unanswered, or if its server refuses to write and may have been demoted. This module never
+//! sends a request twice.
 //!
-//! If the server may fail over, each request that may grant or extend a lease is followed by a check of the primary's
-//! epoch; see `servers::epoch`. `lax_servers` has two more checks of such requests.
+//! If the server may fail over, each request that may grant or extend a lease is followed by a check of the
+//! primary's epoch; see `servers::epoch`. `lax_servers` has two more checks of such requests.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -51,12 +52,12 @@ const RECONNECT_GRACE: Duration = Duration::from_millis(30);
 /// After this long, a failed attempt to connect says nothing about the next one.
 const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
 
-/// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If it takes longer, the
-/// server probably hangs, and the request's deadline starts to run.
+/// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If it takes
+/// longer, the server probably hangs, and the request's deadline starts to run.
 const RECONNECT_FACTOR: u32 = 3;
 
-/// The back-off after a failed attempt to connect, during which callers fail at once. It doubles with each failure,
-/// with jitter.
+/// The back-off after a failed attempt to connect, during which callers fail at once. It doubles with each
+/// failure, with jitter.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -66,15 +67,16 @@ const SILENCE: Duration = Duration::from_millis(40);
 /// After this many such requests in a row, the connection is replaced.
 const SILENT_REQUESTS: u32 = 2;
 
-/// One such request is enough if the connection was idle for this long. Load balancers and NAT forget idle connections silently.
+/// One such request is enough if the connection was idle for this long. Load balancers and NAT forget idle
+/// connections silently.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// One is also enough if nothing has been answered for this long since it was sent. On a machine that was frozen,
-/// no clock may show that the connection was idle.
+/// One is also enough if nothing has been answered for this long since it was sent. On a machine that was
+/// frozen, no clock may show that the connection was idle.
 const LONG_SILENCE: Duration = Duration::from_millis(300);
 
-/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some servers accept every
-/// connection and then break it.
+/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some servers
+/// accept every connection and then break it.
 const RECONNECT_BURST: u32 = 32;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -85,12 +87,13 @@ pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOR
 /// The code of a request that the server has refused because the connection has a subscription.
 pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 
-/// The code of a request that the server has refused because the login has ended, as that of an expired token does.
+/// The code of a request that the server has refused because the login has ended, as that of an expired token
+/// does.
 pub(crate) const LOGGED_OUT: &str = "NOAUTH";
 
-/// A connection is replaced when its server refuses to write, because the host name may lead to a new primary by now.
-/// If the next server refuses too, its connection is kept for at least this long. That back-off doubles with each
-/// refusal.
+/// A connection is replaced when its server refuses to write, because the host name may lead to a new primary
+/// by now. If the next server refuses too, its connection is kept for at least this long. That back-off
+/// doubles with each refusal.
 const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -222,8 +225,8 @@ impl Link {
                     State::Down { fault, retry_at, .. } if Instant::now() < *retry_at => {
                         return Err(fault.clone());
                     }
-                    // If the task's runtime has ended, the sender is gone. If that runtime is stalled, the attempt
-                    // exceeds its limit. Either way, this caller starts a new attempt.
+                    // If the task's runtime has ended, the sender is gone. If that runtime is stalled, the
+                    // attempt exceeds its limit. Either way, this caller starts a new attempt.
                     State::Connecting { done, failed, since, .. }
                         if done.has_changed().is_ok() && since.elapsed() < limit() =>
                     {
@@ -312,8 +315,8 @@ impl Link {
         }
     }
 
-    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant leases. Reconnects
-    /// if the marker key's slot has moved to another server.
+    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant leases.
+    /// Reconnects if the marker key's slot has moved to another server.
     async fn refresh_epoch(&self, live: &mut Arc<Connection>) -> Result<Option<Value>, NodeFault> {
         if let Some(sentinels) = live.epoch.as_ref().and_then(|epoch| epoch.sentinels.as_ref()) {
             self.poll_sentinels(sentinels, live);
@@ -338,7 +341,8 @@ impl Link {
                 .is_some_and(|live| live.epoch.iter().flat_map(|it| &it.sentinels).any(|it| it.is_awaited()))
     }
 
-    /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the request's deadline.
+    /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the request's
+    /// deadline.
     pub(crate) async fn wait_for_sentinels(&self) {
         let Some(live) = self.live() else { return };
         let Some(sentinels) = live.epoch.as_ref().and_then(|epoch| epoch.sentinels.as_ref()) else {
@@ -350,7 +354,8 @@ impl Link {
         }
     }
 
-    /// Polls the sentinels in the background if that is due, and replaces `live` if they name another primary.
+    /// Polls the sentinels in the background if that is due, and replaces `live` if they name another
+    /// primary.
     pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
         let (shared, leading) = (Arc::clone(&self.shared), Arc::downgrade(live));
         sentinels.poll_if_due(&live.runtime, move || {
@@ -362,7 +367,8 @@ impl Link {
 
     /// Sends a request that may grant or extend a lease, and reads the marker key in the same write.
     ///
-    /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in between, the marker differs.
+    /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in between,
+    /// the marker differs.
     async fn exchange_with_epoch<F: Future<Output = Result<Value, NodeFault>>>(
         &self,
         live: &Arc<Connection>,
@@ -439,7 +445,8 @@ impl Link {
         live.channels.subscribe(channel, subscribing).await
     }
 
-    /// Waits until enough replicas have the lease that the server has just granted, if the URL sets `replicas=N`.
+    /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
+    /// `replicas=N`.
     pub(crate) async fn confirm_replicas(&self) -> Result<(), NodeFault> {
         let Some(replicas) = &self.replicas else { return Ok(()) };
         replicas.confirm(self).await
@@ -456,8 +463,8 @@ impl Link {
         Ok(self.known_info())
     }
 
-    /// Closes the connection, so that the next request reconnects and reads INFO again. A replica may have been
-    /// promoted meanwhile.
+    /// Closes the connection, so that the next request reconnects and reads INFO again. A replica may have
+    /// been promoted meanwhile.
     pub(crate) fn disconnect(&self) {
         if let Some(live) = self.live() {
             self.shared.replace(&live, None);
@@ -469,7 +476,8 @@ impl Link {
         self.shared.dialler.address.failover.is_possible()
     }
 
-    /// Returns how long the present server has certainly remembered every lease. `None` if that takes a round trip.
+    /// Returns how long the present server has certainly remembered every lease. `None` if that takes a round
+    /// trip.
     pub(crate) fn known_uptime(&self) -> Option<Uptime> {
         if self.may_fail_over() {
             return self
@@ -496,8 +504,8 @@ impl Link {
         if self.may_fail_over() {
             return Err(NodeFault::disconnected("it has not shown since when it is the primary"));
         }
-        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the client
-        // sends INFO each time.
+        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the
+        // client sends INFO each time.
         let pending = live.wire.send_all(ServerInfo::commands().each_ref());
         let mut answers = [const { String::new() }; 3];
         for (answer, reply) in answers.iter_mut().zip(pending) {
@@ -572,8 +580,8 @@ impl Shared {
         }
     }
 
-    /// Updates the connection's health from the outcome of a request that was sent at `since`. Replaces the connection
-    /// if it is broken, logged out, or leads to a demoted server.
+    /// Updates the connection's health from the outcome of a request that was sent at `since`. Replaces the
+    /// connection if it is broken, logged out, or leads to a demoted server.
     pub(crate) fn on_reply(
         &self,
         live: &Arc<Connection>,
@@ -618,8 +626,8 @@ impl Shared {
         }
     }
 
-    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to answer. Without this
-    /// count, a half-open connection would time out for ever, and never be replaced.
+    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to answer.
+    /// Without this count, a half-open connection would time out for ever, and never be replaced.
     pub(crate) fn on_timeout(&self, live: &Arc<Connection>, since: protocol::Instant) {
         let waited = clock::coarse_now().saturating_since(since);
         if waited >= SILENCE {

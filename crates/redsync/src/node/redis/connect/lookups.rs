@@ -1,7 +1,7 @@
 //! Look-ups that a connection waits for: the address of a host, or a password.
 //!
-//! They do not count against the time-out for connecting. A resolver whose first name server is down answers after 5 s,
-//! although the Redis server is healthy.
+//! They do not count against the time-out for connecting. A resolver whose first name server is down answers
+//! after 5 s, although the Redis server is healthy.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ impl Lookups {
         CURRENT.scope(self.clone(), connecting)
     }
 
-    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for [`LOOKUP_TIMEOUT`] at most.
+    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for [`LOOKUP_TIMEOUT`] at
+    /// most.
     pub(crate) async fn timeout<F: Future>(&self, limit: Duration, connecting: F) -> Option<F::Output> {
         let (mut connecting, began) = (pin!(connecting), Instant::now());
         let mut since = began;

@@ -1,5 +1,5 @@
-//! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add: text around the
-//! sections, UTF-16, quotes and escaped line ends.
+//! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add: text
+//! around the sections, UTF-16, quotes and escaped line ends.
 
 use std::path::{self, PathBuf};
 use std::{fs, io};
@@ -13,7 +13,8 @@ use crate::protocol::words::utf_16;
 pub(crate) struct Pem {
     /// As the URL has it.
     pub(crate) path: String,
-    /// The same file after the program has changed its directory. `None` for a pipe, which can be read only once.
+    /// The same file after the program has changed its directory. `None` for a pipe, which can be read only
+    /// once.
     absolute: Option<PathBuf>,
     content: Vec<u8>,
 }
@@ -36,8 +37,8 @@ impl Pem {
         Ok(read)
     }
 
-    /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then parse, although some
-    /// are missing.
+    /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then parse,
+    /// although some are missing.
     fn ends_in_a_first_line(&self) -> bool {
         let text = self.text();
         let last = text.trim_end().lines().next_back().unwrap_or_default();
@@ -109,7 +110,8 @@ impl Pem {
         }
     }
 
-    /// True for a file in DER form whose first element has this tag: a certificate begins with a sequence, a key with a number.
+    /// True for a file in DER form whose first element has this tag: a certificate begins with a sequence, a
+    /// key with a number.
     fn der_begins_with(&self, tag: u8) -> bool {
         let first = match self.content.as_slice() {
             [SEQUENCE, 0x82, _, _, first, ..] | [SEQUENCE, 0x81, _, first, ..] => first,
@@ -156,8 +158,8 @@ fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
         let (label, rest) = part.split_once("-----")?;
         let (body, has_end) = rest.split_once("-----END ").map_or((rest, false), |(body, _)| (body, true));
         let section = Section { label, body, has_end };
-        // All data begins with a sequence, which is an M in base64. Anything else is prose that mentions the `BEGIN`
-        // line.
+        // All data begins with a sequence, which is an M in base64. Anything else is prose that mentions the
+        // `BEGIN` line.
         (section.data().starts_with('M') || body.contains("ENCRYPTED")).then_some(section)
     })
 }

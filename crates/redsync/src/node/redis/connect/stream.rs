@@ -1,5 +1,5 @@
-//! Opens the byte stream to a server: TCP, TLS over TCP, or a unix socket. It records the server's first bytes, so that
-//! a fault can say what answered if it is not Redis, or if only one side uses TLS.
+//! Opens the byte stream to a server: TCP, TLS over TCP, or a unix socket. It records the server's first
+//! bytes, so that a fault can say what answered if it is not Redis, or if only one side uses TLS.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -66,8 +66,8 @@ async fn plain_answer(peer: SocketAddr) -> Vec<u8> {
     }
 }
 
-/// True if the server answers a TLS handshake. Called after it has closed a plain connection without a reply, as Redis
-/// does on its TLS port.
+/// True if the server answers a TLS handshake. Called after it has closed a plain connection without a reply,
+/// as Redis does on its TLS port.
 #[cfg(feature = "tls")]
 pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
     let Endpoint::Tcp { host, port } = endpoint else { return false };
@@ -125,11 +125,11 @@ async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Res
     Err(failure)
 }
 
-/// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server within seconds, even
-/// without requests.
+/// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server within
+/// seconds, even without requests.
 ///
-/// A system may refuse any of these options, as Windows Server 2016 does the number of probes. Locks are safe without them,
-/// because each request has a time-out.
+/// A system may refuse any of these options, as Windows Server 2016 does the number of probes. Locks are safe
+/// without them, because each request has a time-out.
 fn tune(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let socket = SockRef::from(stream);

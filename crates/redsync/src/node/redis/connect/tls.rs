@@ -15,7 +15,8 @@ use rustls::{
 
 use crate::node::redis::connect::pem::Pem;
 
-/// Builds the settings for connections to a server. A server at an IP address may have the certificate of one of `hosts`.
+/// Builds the settings for connections to a server. A server at an IP address may have the certificate of one
+/// of `hosts`.
 pub(crate) fn config(
     trust: &Trust,
     hosts: &[ServerName<'static>],
@@ -44,7 +45,8 @@ pub(crate) enum Trust {
 }
 
 impl Trust {
-    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a person, and names the file.
+    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a
+    /// person, and names the file.
     pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, String> {
         SignedOrPinned::new(authorities).map(Self::Only)
     }
@@ -165,8 +167,8 @@ impl ServerCertVerifier for SignedOrPinned {
                 verified => verified,
             }
         };
-        // A provider's servers announce IP addresses, and share the certificate of the endpoint. A server with that key
-        // could also answer for the URL's host, so accepting it adds no trust.
+        // A provider's servers announce IP addresses, and share the certificate of the endpoint. A server
+        // with that key could also answer for the URL's host, so accepting it adds no trust.
         verify(server_name).or_else(|error| match server_name {
             ServerName::IpAddress(_) => self.hosts.iter().find_map(|host| verify(host).ok()).ok_or(error),
             _ => Err(error),
@@ -196,7 +198,8 @@ impl ServerCertVerifier for SignedOrPinned {
     }
 }
 
-/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and can pretend to be the server.
+/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and can
+/// pretend to be the server.
 #[derive(Debug)]
 struct Anyone(Arc<CryptoProvider>);
 

@@ -1,8 +1,8 @@
 //! The TLS settings of a node, which are reloaded when its certificate files change.
 //!
-//! Each new connection reads the files, and the settings change if their content has. Programs replace such files one at a time, and
-//! not always atomically. So the last good authorities, and the last good pair of certificate and key, stay in use until new ones are
-//! complete.
+//! Each new connection reads the files, and the settings change if their content has. Programs replace such
+//! files one at a time, and not always atomically. So the last good authorities, and the last good pair of
+//! certificate and key, stay in use until new ones are complete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub(crate) struct TlsOptions {
 /// The TLS settings for all servers of one URL.
 pub(crate) struct TlsSettings {
     pub(crate) is_verified: bool,
-    /// `None` if the URL names no file. The reader holds the lock, so a file system that hangs blocks only one thread.
+    /// `None` if the URL names no file. The reader holds the lock, so a file system that hangs blocks only
+    /// one thread.
     files: Option<Arc<tokio::sync::Mutex<Loaded>>>,
     configs: Mutex<Configs>,
 }
@@ -47,7 +48,8 @@ impl TlsSettings {
         Ok(Self { is_verified, files: has_files.then(|| Arc::new(loaded.into())), configs })
     }
 
-    /// Returns the settings for a new connection. `is_announced` is true for a server that a cluster or a sentinel has named.
+    /// Returns the settings for a new connection. `is_announced` is true for a server that a cluster or a
+    /// sentinel has named.
     pub(crate) async fn config(self: &Arc<Self>, is_announced: bool) -> Arc<ClientConfig> {
         if let Some(files) = &self.files {
             let reading = async {

@@ -1,7 +1,7 @@
 //! Examines a server for its operator: whether it grants locks, and what may make it forget them.
 //!
-//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows whether the server
-//! accepts writes.
+//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows whether the
+//! server accepts writes.
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;
@@ -40,27 +40,28 @@ pub struct Examination {
     pub withheld_for: Option<Duration>,
     /// How long the server takes to answer: the fastest of three requests.
     pub round_trip: Duration,
-    /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is behind. It may be wrong by
-    /// half the round trip.
+    /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is behind. It
+    /// may be wrong by half the round trip.
     pub clock_ahead_micros: Option<i64>,
     /// The findings, the worst first. Empty if all is well.
     pub findings: Vec<Finding>,
 }
 
 impl RedisNode {
-    /// Examines whether the server can keep locks with this expiry, and says what to change. It is for operators: the
-    /// command `redsync doctor` prints it.
+    /// Examines whether the server can keep locks with this expiry, and says what to change. It is for
+    /// operators: the command `redsync doctor` prints it.
     ///
-    /// `max_expiry` is the longest expiry of any client, if it is known; see [`Builder::max_expiry`](crate::Builder::max_expiry).
-    /// `restart_guard` is true if the votes of restarted nodes do not count; see
-    /// [`Mutex::restart_guard`](crate::Mutex::restart_guard).
+    /// `max_expiry` is the longest expiry of any client, if it is known; see
+    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the votes of restarted
+    /// nodes do not count; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
     ///
-    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses `CONFIG GET` if the user may.
+    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses `CONFIG GET` if
+    /// the user may.
     ///
     /// # Errors
     ///
-    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into a finding. There is no
-    /// deadline: a hung server may never answer.
+    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into a
+    /// finding. There is no deadline: a hung server may never answer.
     ///
     /// # Cancel safety
     ///
@@ -85,7 +86,8 @@ impl RedisNode {
             // The operator has to name another server, so other findings do not matter.
             findings.push(wrong);
         } else {
-            // First, because a refusal may end the connection, and the server's capabilities are unknown then.
+            // First, because a refusal may end the connection, and the server's capabilities are unknown
+            // then.
             let cautious = self.proxy_note(&name, &info);
             let obstacle = self.obstacle(&name, &info).await?;
             findings.extend([obstacle, slowness(round_trip, expiry), cautious].into_iter().flatten());
@@ -108,7 +110,8 @@ impl RedisNode {
                     withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry.unwrap_or(expiry))
                 {
                     withheld_for = withheld.wait;
-                    // If the server refuses the marker script, an earlier finding explains the unknown uptime.
+                    // If the server refuses the marker script, an earlier finding explains the unknown
+                    // uptime.
                     let is_explained = findings.iter().any(|finding| finding.severity == Severity::Error);
                     findings.extend((withheld.wait.is_some() || !is_explained).then(|| restarted(withheld)));
                 }
@@ -176,7 +179,8 @@ impl RedisNode {
         Ok(Some(finding.with_fix(faults::AS_CLUSTER).with_remedy(Remedy::Node)))
     }
 
-    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one member does.
+    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one member
+    /// does.
     async fn serves_any_key(&self, name: &LockName) -> bool {
         for key in keys::spread(name, 16) {
             if self.execute(Command::new("GET").arg(key)).await.is_err() {
@@ -238,7 +242,8 @@ impl RedisNode {
         }
     }
 
-    /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the fast paths off.
+    /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the fast
+    /// paths off.
     fn proxy_note(&self, name: &LockName, info: &str) -> Option<Finding> {
         let (is_genuine, has_pushes) =
             self.capabilities(name, |capabilities| (capabilities.is_genuine, capabilities.has_pushes));
@@ -268,7 +273,8 @@ impl RedisNode {
 
     /// Finds what keeps the server from notifying waiters.
     async fn push_problem(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        // One for the whole process, so that a program that examines its nodes often has only one subscription.
+        // One for the whole process, so that a program that examines its nodes often has only one
+        // subscription.
         static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
         // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops subscribing.
         let mut contact = self.push_channel(&CLIENT, name).await;
@@ -301,7 +307,8 @@ impl RedisNode {
     }
 }
 
-/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None` if no rule helps.
+/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None` if no rule
+/// helps.
 fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
     let is_before = |first| info::version(info, "redis_version").is_some_and(|version| version < first);
     match is_cluster {
@@ -328,7 +335,8 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
     Ok(ServerReport { info: text(info)?, fsync: text(fsync)?, replicas_needed: text(replicas_needed)? })
 }
 
-/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if the server refuses.
+/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if the server
+/// refuses.
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
     replies::text(reply.map(|reply| match reply {
         Reply::Array(mut parts) => parts.pop().unwrap_or(Reply::Nil),
@@ -449,7 +457,8 @@ fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
     Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
 }
 
-/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs; empty if it is unknown.
+/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs; empty if it is
+/// unknown.
 fn replicas(info: &str, needed: &str) -> Vec<Finding> {
     // A replica reports every second.
     const LAG: u64 = 2;

@@ -1,9 +1,9 @@
 //! How long a failover takes, and which expiry outlasts it.
 //!
-//! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It has half of the expiry
-//! for that: at worst, a third is over when the primary fails, and `redsync run` ends its command when a sixth is left.
-//! That half must cover the time until a replica takes over, plus the time for which a cut-off former primary may go on
-//! granting.
+//! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It has half of
+//! the expiry for that: at worst, a third is over when the primary fails, and `redsync run` ends its command
+//! when a sixth is left. That half must cover the time until a replica takes over, plus the time for which a
+//! cut-off former primary may go on granting.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::node::redis::{RedisNode, Server};
 use crate::protocol::Expiry;
 
 impl RedisNode {
-    /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers do not show their
-    /// settings.
+    /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers do not
+    /// show their settings.
     pub(crate) async fn slow_failover(&self, expiry: Expiry, max_expiry: Expiry) -> Option<Finding> {
         let (detector, silence, live) = match &self.server {
             Server::Link(link) => match &link.shared.dialler.address.target {
@@ -77,11 +77,12 @@ impl Detector {
         }
     }
 
-    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how long a primary may be
-    /// unresponsive before it counts as failed.
+    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how long a
+    /// primary may be unresponsive before it counts as failed.
     ///
-    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a `silence` of 1 s, 3.2 to 4.5 s with 2 s,
-    /// and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
+    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a `silence`
+    /// of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to 3.3 s with 1 s, and
+    /// 4.3 to 5.0 s with 3 s.
     pub(crate) fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
         let takeover = match self {
             Self::Sentinels => silence + Duration::from_millis(2_500),

@@ -1,7 +1,7 @@
 //! Runs a script on the node's server: by `EVALSHA`, and after `NOSCRIPT` by `EVAL`.
 //!
-//! A script is sent again only if the server refused it without running it. Errors about permissions and key types are
-//! followed up, so that the fault names the missing ACL rule or the wrong key.
+//! A script is sent again only if the server refused it without running it. Errors about permissions and key
+//! types are followed up, so that the fault names the missing ACL rule or the wrong key.
 
 use super::Script;
 use crate::node::redis::client::{Command, Reply};
@@ -12,8 +12,8 @@ use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 
 impl RedisNode {
-    /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a replica, runs it once more on the next
-    /// connection, which may reach the new primary.
+    /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a replica,
+    /// runs it once more on the next connection, which may reach the new primary.
     pub(crate) async fn run_on_primary(
         &self,
         name: &LockName,

@@ -1,11 +1,12 @@
 //! The Lua scripts that run on the server. Each `.lua` file has a header with its keys, arguments and reply.
 //!
-//! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as
-//! `--#include lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file, once per process. The names after
-//! the colon are the file's locals that the script uses. A file in `lib/` includes nothing; its header says what must precede it.
+//! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as `--#include
+//! lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file, once per process. The
+//! names after the colon are the file's locals that the script uses. A file in `lib/` includes nothing; its
+//! header says what must precede it.
 //!
-//! Each script declares every key that it uses, the lease first: proxies choose the shard by it, and Dragonfly refuses other keys. Each
-//! works in Lua 5.1 and 5.4, and takes a score as a text or as a number.
+//! Each script declares every key that it uses, the lease first: proxies choose the shard by it, and
+//! Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or as a number.
 
 mod eval;
 
@@ -91,8 +92,8 @@ impl Script {
     }
 }
 
-/// Appends `file` with its includes to `source`. Strips comments and indentation: they are half of the bytes that each new
-/// connection sends, and that both sides hash.
+/// Appends `file` with its includes to `source`. Strips comments and indentation: they are half of the bytes
+/// that each new connection sends, and that both sides hash.
 fn assemble(file: &str, source: &mut String) {
     for line in file.split_inclusive('\n').map(str::trim_ascii_start) {
         if !line.starts_with("--") {

@@ -1,11 +1,11 @@
 //! A Redis Cluster: each lock is on the primary that keeps its slot.
 //!
-//! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a slot replies `MOVED`
-//! or `ASK` without applying the request, so the client follows the redirection. It never repeats a request whose
-//! outcome is unknown.
+//! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a slot
+//! replies `MOVED` or `ASK` without applying the request, so the client follows the redirection. It never
+//! repeats a request whose outcome is unknown.
 //!
-//! A hung primary sends no redirection. So while a request has no reply, the client polls the other members for the
-//! slot map.
+//! A hung primary sends no redirection. So while a request has no reply, the client polls the other members
+//! for the slot map.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,9 +82,11 @@ impl Cluster {
         self.members.may_fail_over()
     }
 
-    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a slot that is just moving.
+    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a slot that is
+    /// just moving.
     ///
-    /// The caller's deadline ends it. A request is repeated only if a server has refused it or never received it.
+    /// The caller's deadline ends it. A request is repeated only if a server has refused it or never received
+    /// it.
     pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
         let slot = key_of(&command).map(slot_of);
         let (mut pause, mut moves) = (FIRST_PAUSE, 0);
@@ -109,8 +111,8 @@ impl Cluster {
                         Redirected::Unnamed(_) => self.apply_slots(self.slots_from(&address).await?),
                     }
                     if command.effect() == Effect::Queues {
-                        // The waiter's subscription is on the former server, so the caller must subscribe and enter
-                        // again.
+                        // The waiter's subscription is on the former server, so the caller must subscribe and
+                        // enter again.
                         return Err(NodeFault::refused("MOVED", "the lock has just moved to another server"));
                     }
                     moves += 1;
@@ -121,8 +123,8 @@ impl Cluster {
             };
             let Value::Error(error) = &value else { return Reply::read(value, self.account()) };
             match error.code() {
-                // The slot is moving. Only some of the lock's keys have moved, or the importer disagrees with the
-                // owner for a moment. The next try begins at the owner again.
+                // The slot is moving. Only some of the lock's keys have moved, or the importer disagrees with
+                // the owner for a moment. The next try begins at the owner again.
                 "TRYAGAIN" | "MOVED" | "ASK" => {
                     sleep(pause).await;
                     pause = (pause * 2).min(LAST_PAUSE);
@@ -145,7 +147,8 @@ impl Cluster {
         ))
     }
 
-    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or is unknown.
+    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or is
+    /// unknown.
     async fn ask(&self, importer: &Redirected, command: &Command) -> Result<Option<Value>, NodeFault> {
         for link in self.links_to(importer) {
             let value = link.exchange_with_asking(command.clone()).await?;
@@ -156,9 +159,9 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client learns that
-    /// this server keeps no slots any more. It may still apply the request. After a fault, the client refreshes the
-    /// slot map.
+    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client
+    /// learns that this server keeps no slots any more. It may still apply the request. After a fault, the
+    /// client refreshes the slot map.
     pub(crate) async fn unless_replaced<T>(
         self: &Arc<Self>,
         slot: Option<u16>,
@@ -186,8 +189,8 @@ impl Cluster {
         }
     }
 
-    /// Polls the other members for the slot map until the `silent` one keeps none, because a replica has taken over.
-    /// Ends if no request has waited for it for a while.
+    /// Polls the other members for the slot map until the `silent` one keeps none, because a replica has
+    /// taken over. Ends if no request has waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
         while self.topology.lock().silent.get(&silent).is_some_and(|at| at.elapsed() < SEARCH_DURATION) {
             let mut others = self.topology.lock().known.clone();
@@ -202,7 +205,8 @@ impl Cluster {
             {
                 self.apply_slots(map);
                 if let Some((_, successor)) = self.known_link(slot) {
-                    // The first connection starts the new primary's epoch, and with it the wait until its votes count.
+                    // The first connection starts the new primary's epoch, and with it the wait until its
+                    // votes count.
                     let _ = successor.connection().await;
                 }
                 return;
@@ -264,8 +268,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the connection to the server that a redirection names. If its name is unknown, returns those to all primaries that it may
-    /// be.
+    /// Returns the connection to the server that a redirection names. If its name is unknown, returns those
+    /// to all primaries that it may be.
     fn links_to(&self, named: &Redirected) -> Vec<Arc<Link>> {
         match named {
             Redirected::To(address) => vec![self.link_to(address)],
@@ -302,7 +306,8 @@ impl Cluster {
         self.members.seeds.first()?.at(host.clone(), *port).ok()
     }
 
-    /// Refreshes the slot map after a fault of the server at `suspect`, at most once per [`REFRESH_INTERVAL`].
+    /// Refreshes the slot map after a fault of the server at `suspect`, at most once per
+    /// [`REFRESH_INTERVAL`].
     async fn refresh_after_fault(&self, suspect: &HostAndPort) {
         let is_recent = self.topology.lock().refreshed_at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
         if !is_recent && self.refresh_slots().await.is_ok() {
@@ -394,7 +399,8 @@ fn slots() -> Command {
     Command::new("CLUSTER").arg("SLOTS")
 }
 
-/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it for their first argument.
+/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it for their
+/// first argument.
 fn key_of(command: &Command) -> Option<&[u8]> {
     let mut parts = command.parts();
     match parts.next()? {
@@ -423,6 +429,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a request may be unanswered before the client polls other members.
 const SILENCE: Duration = Duration::from_millis(200);
 
-/// How long that polling continues after the last unanswered request. Longer than the pause between two attempts to
-/// renew.
+/// How long that polling continues after the last unanswered request. Longer than the pause between two
+/// attempts to renew.
 const SEARCH_DURATION: Duration = Duration::from_secs(2);

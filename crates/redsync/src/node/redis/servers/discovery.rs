@@ -1,5 +1,5 @@
-//! Discovery: sends one command to several sentinels or members of a cluster in parallel, to find a primary or the slot
-//! map. Each server gets a connection of its own, apart from those that carry locks.
+//! Discovery: sends one command to several sentinels or members of a cluster in parallel, to find a primary
+//! or the slot map. Each server gets a connection of its own, apart from those that carry locks.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -19,8 +19,8 @@ use crate::sync::Mutex;
 /// What each server answered, by its index.
 pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
 
-/// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the replies, or else after
-/// [`GRACE`]. If no server has replied by then, waits for the first.
+/// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the replies, or else
+/// after [`GRACE`]. If no server has replied by then, waits for the first.
 ///
 /// Cancel safe: the command changes nothing.
 pub(crate) async fn query_all(

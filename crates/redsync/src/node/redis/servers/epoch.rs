@@ -1,11 +1,12 @@
-//! The epoch of a primary that may fail over: the period for which it has been the primary and has remembered every
-//! lease.
+//! The epoch of a primary that may fail over: the period for which it has been the primary and has remembered
+//! every lease.
 //!
-//! The *marker* key on the server names the primary, and holds the epoch's start (the *stamp* of protocol §10). It
-//! shares the fate of the leases: a promoted replica has its predecessor's marker, and FLUSHALL removes it.
-//! `marker.lua` reads it, and starts a new epoch if it is missing or names another primary. The client runs that script
-//! when it connects, and then about once a second while it sends requests. After each request that may grant or extend
-//! a lease, it reads the key in the same write; see `Link::exchange_with_epoch`.
+//! The *marker* key on the server names the primary, and holds the epoch's start (the *stamp* of
+//! protocol §10). It shares the fate of the leases: a promoted replica has its predecessor's marker, and
+//! FLUSHALL removes it. `marker.lua` reads it, and starts a new epoch if it is missing or names another
+//! primary. The client runs that script when it connects, and then about once a second while it sends
+//! requests. After each request that may grant or extend a lease, it reads the key in the same write; see
+//! `Link::exchange_with_epoch`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,7 +58,8 @@ impl EpochStart {
         Epoch { age: self.at.elapsed(), cut_off }
     }
 
-    /// The epoch's start as the marker has it. The marker's other fields change if the server's counters are reset.
+    /// The epoch's start as the marker has it. The marker's other fields change if the server's counters are
+    /// reset.
     fn time(&self) -> Option<&[u8]> {
         self.text.rsplit(|byte| *byte == b' ').next()
     }
@@ -80,8 +82,8 @@ impl PrimaryEpoch {
     ///
     /// # Errors
     ///
-    /// If the connection breaks, or if the failover guard cannot work on this server. Other refusals are no error:
-    /// locks can still be inspected, but none is granted before the script succeeds.
+    /// If the connection breaks, or if the failover guard cannot work on this server. Other refusals are no
+    /// error: locks can still be inspected, but none is granted before the script succeeds.
     pub(crate) async fn open<F: Future<Output = Result<Value, Broken>>>(
         send: impl Fn(Command) -> F,
         source: EpochSource,
@@ -141,7 +143,8 @@ impl PrimaryEpoch {
                 None => configured_cut_off(&send, is_cluster).await?,
             };
             if epoch.sentinels.is_some() {
-                // Under Sentinel, clients may stay with a former primary for a while, even if it is not cut off.
+                // Under Sentinel, clients may stay with a former primary for a while, even if it is not cut
+                // off.
                 epoch.cut_off = epoch.cut_off.max(LEFT_WITHIN);
             }
             let sent = SystemClock.now();
@@ -156,7 +159,8 @@ impl PrimaryEpoch {
                 Value::Error(error) if !has_moved(&reply) => {
                     let fault = refused(error.code(), error.details(), account);
                     match fault.remedy() {
-                        // The user may have only the marker's key, or the server may keep the other one in another shard.
+                        // The user may have only the marker's key, or the server may keep the other one in
+                        // another shard.
                         Some(_) if epoch.has_counters => epoch.has_counters = false,
                         Some(_) => {
                             return Err(if is_denied(&fault) { epoch.denied(account) } else { fault });
@@ -189,7 +193,8 @@ impl PrimaryEpoch {
         }
     }
 
-    /// Returns the slot for the marker of a cluster's member, from its answers to `CLUSTER MYID` and `CLUSTER SLOTS`.
+    /// Returns the slot for the marker of a cluster's member, from its answers to `CLUSTER MYID` and
+    /// `CLUSTER SLOTS`.
     fn home_slot(&self, id: &Value, map: &Value, account: &Account) -> Result<u16, NodeFault> {
         if let Value::Error(error) = map {
             let fault = refused(error.code(), error.details(), account);
@@ -257,16 +262,18 @@ impl PrimaryEpoch {
 
     /// Records the reply to [`refresh_command`](Self::refresh_command), which was sent at the instant `sent`.
     ///
-    /// The machine may have been suspended since the server replied, so the reply counts as being as old as the
-    /// request.
+    /// The machine may have been suspended since the server replied, so the reply counts as being as old as
+    /// the request.
     pub(crate) fn record_refresh(&self, reply: &Value, sent: protocol::Instant) {
         let (now, mut known) = (Instant::now(), self.known.lock());
         *known = match (epoch_start(reply, now, sent), known.take()) {
-            // The age comes from the server's clock. If that clock jumps forward, the same epoch must not become older.
+            // The age comes from the server's clock. If that clock jumps forward, the same epoch must not
+            // become older.
             (Some(new), Some(old)) if old.time() == new.time() => {
                 Some(EpochStart { at: new.at.max(old.at), ..new })
             }
-            // Replies may be handled in another order than they came. A marker is only ever replaced by a later one.
+            // Replies may be handled in another order than they came. A marker is only ever replaced by a
+            // later one.
             (Some(new), Some(old)) if old.at > new.at => Some(old),
             (new, _) => new,
         };
@@ -274,15 +281,17 @@ impl PrimaryEpoch {
 
     /// True if the script must run before the next request.
     ///
-    /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once that another has taken its place. The
-    /// marker does not show it either, but the script does. No failover is over within [`CHECKED_EVERY`].
+    /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once that
+    /// another has taken its place. The marker does not show it either, but the script does. No failover is
+    /// over within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
         self.known.lock().as_ref().is_none_or(|epoch_start| {
             SystemClock.now().saturating_since(epoch_start.checked) >= CHECKED_EVERY
         })
     }
 
-    /// True if the reply to [`read_command`](Self::read_command) is the known marker. Otherwise the script must run again.
+    /// True if the reply to [`read_command`](Self::read_command) is the known marker. Otherwise the script
+    /// must run again.
     pub(crate) fn is_confirmed_by<E>(&self, reply: &Result<Value, E>) -> bool {
         match reply {
             Ok(Value::Text(text)) => {
@@ -309,8 +318,8 @@ impl PrimaryEpoch {
 
     /// Records a sight of this primary: it has replied to a request that was sent at `sent`.
     ///
-    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no rival. Under sentinels,
-    /// only their replies show that it has not been replaced.
+    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no rival. Under
+    /// sentinels, only their replies show that it has not been replaced.
     pub(crate) fn record_sight(&self, sent: protocol::Instant) {
         let seen = self.sentinels.as_ref().map_or(sent, |sentinels| sentinels.last_sight());
         let known = self.known.lock();
@@ -321,15 +330,16 @@ impl PrimaryEpoch {
 
     /// Records that a server is a replica, if `refusal` comes from `marker.lua`, which names the run id.
     ///
-    /// SAFETY RULE (protocol §10): only the script says which server refuses. A proxy may lead this connection to a replica while the
-    /// primary still grants.
+    /// SAFETY RULE (protocol §10): only the script says which server refuses. A proxy may lead this
+    /// connection to a replica while the primary still grants.
     pub(crate) fn record_replica(&self, refusal: &ErrorReply) {
         if let Some((_, rest)) = refusal.details().split_once("with the run id ") {
             self.predecessors.record_replica(rest.split(' ').next().unwrap_or_default());
         }
     }
 
-    /// Returns the last uncontested primary that the client has seen for this node or shard. That may be this server.
+    /// Returns the last uncontested primary that the client has seen for this node or shard. That may be this
+    /// server.
     pub(crate) fn predecessor(&self) -> Option<Arc<Predecessor>> {
         self.predecessors.of(&self.key)
     }

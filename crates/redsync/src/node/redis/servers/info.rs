@@ -1,7 +1,7 @@
 //! Parses `INFO`: the server's identity, its uptime and its version.
 //!
-//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts and promotions, after
-//! which the server may have forgotten leases.
+//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts and
+//! promotions, after which the server may have forgotten leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -139,8 +139,8 @@ impl ServerInfo {
         self.is_replica
     }
 
-    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off by itself,
-    /// and a provider's settings are not the user's to change.
+    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off by
+    /// itself, and a provider's settings are not the user's to change.
     pub(crate) fn warn_under_sentinel(&mut self) {
         self.health_warnings.extend(self.grants_when_cut_off.then(|| flaws::CUT_OFF.in_words()));
     }
@@ -233,7 +233,8 @@ pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
 
 /// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.
 ///
-/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted server would seem old enough to vote.
+/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted server would
+/// seem old enough to vote.
 pub(crate) fn uptime_in(server: &str) -> Option<Duration> {
     const THIRTY_YEARS: u64 = 30 * 365 * 24 * 3_600;
     let seconds = field(server, "uptime_in_seconds")?.parse().ok()?;

@@ -1,5 +1,6 @@
-//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case another server takes
-//! over. The protocol's [`FormerPrimary`] has the rules. This file keeps its ages in step with the system's clock.
+//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case another server
+//! takes over. The protocol's [`FormerPrimary`] has the rules. This file keeps its ages in step with the
+//! system's clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +17,8 @@ use crate::sync::Mutex;
 pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
 
 impl Predecessors {
-    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced before `seen`.
+    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced before
+    /// `seen`.
     pub(crate) fn record_sight(
         &self,
         key: &str,

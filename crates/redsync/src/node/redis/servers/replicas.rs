@@ -1,8 +1,8 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 //!
-//! `WAIT` tells how many replicas have the last write of its own connection, and blocks that connection. So it has a connection of
-//! its own, which first writes a small key. Replication is one ordered stream, so replicas that have this key have every lease that
-//! was granted before.
+//! `WAIT` tells how many replicas have the last write of its own connection, and blocks that connection. So
+//! it has a connection of its own, which first writes a small key. Replication is one ordered stream, so
+//! replicas that have this key have every lease that was granted before.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,8 @@ impl Replicas {
 
     /// Waits until enough replicas have the lease that the server has just granted.
     ///
-    /// SAFETY RULE (protocol §10): the number of replicas is configured, and never that of the connected ones.
+    /// SAFETY RULE (protocol §10): the number of replicas is configured, and never that of the connected
+    /// ones.
     ///
     /// # Errors
     ///
@@ -102,8 +103,8 @@ struct Round {
 }
 
 impl Rounds {
-    /// Returns how many replicas have every lease that was granted before this call. `count` finds out, unless another caller has just
-    /// done so.
+    /// Returns how many replicas have every lease that was granted before this call. `count` finds out,
+    /// unless another caller has just done so.
     async fn next(&self, count: impl Future<Output = Result<u32, NodeFault>>) -> Result<u32, NodeFault> {
         let number = self.callers.fetch_add(1, Ordering::Relaxed) + 1;
         let mut last = self.last.lock().await;

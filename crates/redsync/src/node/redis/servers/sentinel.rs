@@ -1,10 +1,11 @@
 //! A server that Sentinel watches: the sentinels know which one is the primary.
 //!
-//! Before each connection, the client queries all sentinels in parallel, and connects to the address that most of them
-//! name. A sentinel may be out of date, so the server itself has to say that it is the primary.
+//! Before each connection, the client queries all sentinels in parallel, and connects to the address that
+//! most of them name. A sentinel may be out of date, so the server itself has to say that it is the primary.
 //!
-//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting leases. So the
-//! client polls the sentinels while it sends requests, and disconnects from a server that they no longer name.
+//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting leases. So
+//! the client polls the sentinels while it sends requests, and disconnects from a server that they no longer
+//! name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,8 @@ impl SentinelPrimary {
         }
     }
 
-    /// Returns the answers as soon as most sentinels agree. Waits for the others at most for [`REPLY_TIMEOUT`] after the first address.
+    /// Returns the answers as soon as most sentinels agree. Waits for the others at most for
+    /// [`REPLY_TIMEOUT`] after the first address.
     async fn query(&self, connections: &[IdleConnection]) -> Replies {
         let (received, mut so_far) = watch::channel(Replies::new());
         let is_decided = |answers: &Replies| {
@@ -116,8 +118,9 @@ impl SentinelPrimary {
 
 /// The sentinels of an open connection, which polls them.
 ///
-/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its server within [`RECENT`]. If they are
-/// silent, it counts nevertheless. Otherwise no lock could be taken while they are down.
+/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its server
+/// within [`RECENT`]. If they are silent, it counts nevertheless. Otherwise no lock could be taken while they
+/// are down.
 pub(crate) struct Sentinels {
     watched: SentinelPrimary,
     connections: Vec<IdleConnection>,
@@ -134,7 +137,8 @@ struct Status {
     named: Instant,
     /// The same, if more than half of all sentinels have answered so.
     agreed: Instant,
-    /// How many sentinels named this server in the last complete poll. Requests do not wait for more replies than that.
+    /// How many sentinels named this server in the last complete poll. Requests do not wait for more replies
+    /// than that.
     answering: usize,
     /// False if they did not answer in time. No request waits for them then.
     is_awaited: bool,
@@ -143,8 +147,8 @@ struct Status {
 }
 
 impl Sentinels {
-    /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if the sentinels name
-    /// another server.
+    /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if the
+    /// sentinels name another server.
     pub(crate) fn poll_if_due(self: &Arc<Self>, runtime: &Handle, leave: impl FnOnce() + Send + 'static) {
         let now = SystemClock.now();
         let is_due = self.status.send_if_modified(|status| {
@@ -152,7 +156,8 @@ impl Sentinels {
             if since < POLL_INTERVAL {
                 return false;
             }
-            // After an idle period, requests wait for the sentinels again, even if the last poll had no reply.
+            // After an idle period, requests wait for the sentinels again, even if the last poll had no
+            // reply.
             *status = Status { asked: now, is_awaited: status.is_awaited || since >= FRESH, ..*status };
             true
         });
@@ -167,8 +172,8 @@ impl Sentinels {
         });
     }
 
-    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests need not wait for
-    /// the slowest.
+    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests need not
+    /// wait for the slowest.
     async fn poll(&self, asked: Instant) -> Verdict {
         let SentinelPrimary { sentinels, login, account, .. } = &self.watched;
         let answering = self.status.borrow().answering;
@@ -251,7 +256,8 @@ impl Sentinels {
         self.status.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
     }
 
-    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their silence does not count here.
+    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their silence
+    /// does not count here.
     pub(crate) fn recent_sight(&self) -> Option<Instant> {
         Some(self.last_sight()).filter(|seen| SystemClock.now().saturating_since(*seen) < LEFT_WITHIN)
     }
@@ -289,21 +295,23 @@ enum Verdict {
 /// The shortest interval between two polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls more often than
-/// that, and never waits.
+/// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls more often
+/// than that, and never waits.
 const RECENT: Duration = Duration::from_secs(2);
 
-/// For how long a former primary may go on granting leases that count. The sentinels tell each other of a takeover within a second.
+/// For how long a former primary may go on granting leases that count. The sentinels tell each other of a
+/// takeover within a second.
 pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
 
-/// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the reply arrives.
+/// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the reply
+/// arrives.
 const FRESH: Duration = Duration::from_millis(1_500);
 
 /// How long requests wait for the sentinels, from the start of a poll.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a sentinel may have lost
-/// its configuration.
+/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a
+/// sentinel may have lost its configuration.
 fn most_named(answers: &Replies) -> Option<(Named, usize)> {
     let counted = named(answers).map(|answer| (votes_for(&answer, answers), answer));
     let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;

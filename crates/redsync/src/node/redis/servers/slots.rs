@@ -75,8 +75,8 @@ pub(crate) struct Member {
 }
 
 impl SlotMap {
-    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own host. `None` if it has another form,
-    /// or if no server has slots.
+    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own host. `None`
+    /// if it has another form, or if no server has slots.
     pub(crate) fn read(answer: &Value, asked: &str) -> Option<Self> {
         let Value::Array(ranges) = answer else { return None };
         let mut map = Self::default();
@@ -108,8 +108,9 @@ impl SlotMap {
         self.ranges.iter().any(|(_, _, primary)| primary.address == *address)
     }
 
-    /// Returns the slot for the marker key of the server `id`. All clients choose the same: the first of its slots in a
-    /// scrambled order. So a slot that moves hardly ever changes the choice. `None` if the server has no slots.
+    /// Returns the slot for the marker key of the server `id`. All clients choose the same: the first of its
+    /// slots in a scrambled order. So a slot that moves hardly ever changes the choice. `None` if the server
+    /// has no slots.
     ///
     /// With equal shares, the choice is among a server's last slots, because tools move the first ones first.
     pub(crate) fn home_slot(&self, id: &str) -> Option<u16> {
@@ -125,8 +126,8 @@ const SCRAMBLE: (u16, u16) = (11_747, 8_653);
 /// The host of a server that should announce a name and does not.
 const UNNAMED: &str = "?";
 
-/// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server is reached by the host that was
-/// `asked`.
+/// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server is
+/// reached by the host that was `asked`.
 fn member(value: &Value, asked: &str) -> Option<Member> {
     let Value::Array(parts) = value else { return None };
     let [host, Value::Int(port), more @ ..] = parts.as_slice() else { return None };
@@ -169,8 +170,8 @@ pub(crate) enum Redirected {
     Unnamed(u16),
 }
 
-/// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it. The host is missing if it is
-/// that of the server at `asked`.
+/// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it. The host
+/// is missing if it is that of the server at `asked`.
 pub(crate) fn redirection(details: &str, asked: &str) -> Option<(u16, Redirected)> {
     let (slot, address) = details.split_once(' ')?;
     let (host, port) = address.trim_end().rsplit_once(':')?;

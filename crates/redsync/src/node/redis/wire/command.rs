@@ -1,4 +1,5 @@
-//! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy of its bytes.
+//! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy of its
+//! bytes.
 
 use std::fmt;
 
@@ -83,7 +84,8 @@ impl Command {
         Parts { rest: &self.parts, left: self.count }
     }
 
-    /// Appends the call of a script that begins with this command, and has these `keys` and `arguments`. Empties both.
+    /// Appends the call of a script that begins with this command, and has these `keys` and `arguments`.
+    /// Empties both.
     pub(super) fn write_call(self, keys: &mut Self, arguments: &mut Self, bytes: &mut Vec<u8>) {
         let head = self.number(keys.count as u64);
         write_head(b'*', head.count + keys.count + arguments.count, bytes);

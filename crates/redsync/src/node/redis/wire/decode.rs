@@ -1,14 +1,14 @@
 //! The RESP2 and RESP3 decoder. It limits the memory that one message may take.
 //!
-//! The decoder keeps the elements that are complete. So it never reads a byte twice, however the bytes arrive. It counts a length or
-//! count as soon as the server announces it, before it reserves any memory.
+//! The decoder keeps the elements that are complete. So it never reads a byte twice, however the bytes
+//! arrive. It counts a length or count as soon as the server announces it, before it reserves any memory.
 
 use std::fmt;
 
 use super::value::{ErrorReply, Value};
 
-/// The limit for one message: its bytes, plus [`ELEMENT`] for each element. The longest legitimate reply lists a
-/// hundred waiters, in some 100 kB.
+/// The limit for one message: its bytes, plus [`ELEMENT`] for each element. The longest legitimate reply
+/// lists a hundred waiters, in some 100 kB.
 const MAX_MESSAGE: usize = 1 << 20;
 
 /// What an element of an array costs in memory, however short it is on the wire.
@@ -77,7 +77,8 @@ enum Element {
 }
 
 impl Decoder {
-    /// Reads `bytes`, which follow those that earlier calls have used. Returns how many it has used now, and a message if one is complete.
+    /// Reads `bytes`, which follow those that earlier calls have used. Returns how many it has used now, and
+    /// a message if one is complete.
     ///
     /// # Errors
     ///

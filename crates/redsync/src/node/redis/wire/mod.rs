@@ -1,8 +1,8 @@
 //! One connection to a server: requests in, replies and messages out.
 //!
-//! All callers share it. A caller appends its request to one buffer. If few requests are under way, the caller writes the buffer at once.
-//! Otherwise the connection's driver writes for all callers that can run now. The driver is a task that also reads the replies, and wakes
-//! each caller.
+//! All callers share it. A caller appends its request to one buffer. If few requests are under way, the
+//! caller writes the buffer at once. Otherwise the connection's driver writes for all callers that can run
+//! now. The driver is a task that also reads the replies, and wakes each caller.
 //!
 //! Each request is either not sent, or sent once. It then has a reply, or an unknown outcome: see [`Broken`].
 
@@ -89,7 +89,8 @@ struct Outgoing {
 pub(crate) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 
 impl Wire {
-    /// A connection over `transport`, and its driver. The connection works while the driver runs, and breaks when it is dropped.
+    /// A connection over `transport`, and its driver. The connection works while the driver runs, and breaks
+    /// when it is dropped.
     pub(crate) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
         let stream = Outgoing {
             transport: Some(transport),
@@ -112,7 +113,8 @@ impl Wire {
         (wire, driver)
     }
 
-    /// Makes the client itself refuse commands without a key, because the proxy would close the connection at them.
+    /// Makes the client itself refuse commands without a key, because the proxy would close the connection at
+    /// them.
     pub(crate) fn refuse_commands_without_keys(&self) {
         self.state.lock().needs_keys = true;
     }
@@ -142,11 +144,12 @@ impl Wire {
         slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
     }
 
-    /// Sends a request about the lock `name` in a batch: one call of a script for many callers. `None` if so few
-    /// requests are in flight that a single one is faster.
+    /// Sends a request about the lock `name` in a batch: one call of a script for many callers. `None` if so
+    /// few requests are in flight that a single one is faster.
     ///
-    /// `join` appends the request to the common keys and arguments. `new` begins the call, by the script's source if
-    /// the server has lost the script. A reply of nil means that the request must be sent individually.
+    /// `join` appends the request to the common keys and arguments. `new` begins the call, by the script's
+    /// source if the server has lost the script. A reply of nil means that the request must be sent
+    /// individually.
     pub(crate) fn send_in_batch(
         self: &Arc<Self>,
         name: &str,
@@ -180,8 +183,8 @@ impl Wire {
         let Some(driver) = driver else { return };
         let is_written = !is_driver_due
             && self.stream.try_lock().is_some_and(|mut stream| {
-                // Unconstrained, or tokio would defer the write once the caller's task has used up its cooperative
-                // budget.
+                // Unconstrained, or tokio would defer the write once the caller's task has used up its
+                // cooperative budget.
                 let flushing = pin!(unconstrained(poll_fn(|context| self.flush(&mut stream, context))));
                 // With the driver's waker, because the driver finishes the write if the socket is full.
                 _ = flushing.poll(&mut Context::from_waker(&driver));
@@ -416,8 +419,8 @@ const FEW_CALLERS: usize = 4;
 /// Once this many requests are unwritten, the caller writes them, so that the server does not idle.
 const CHUNK: usize = 32;
 
-/// The largest single write: one TLS record. If a write spanned several and a later one failed, TLS would not report
-/// that the earlier ones were sent.
+/// The largest single write: one TLS record. If a write spanned several and a later one failed, TLS would not
+/// report that the earlier ones were sent.
 const RECORD: usize = 1 << 14;
 
 /// The size of the buffer for replies, unless one is longer.

@@ -1,9 +1,9 @@
 //! The requests of one connection, from the first byte to the reply.
 //!
-//! Requests are written in the order in which callers make them, and the server replies in that order. So a queue
-//! identifies the recipient of the next reply. A batch is one call of a script for several requests; it stays open
-//! until the next write. Only a `SET` of a lock that is not in the batch may overtake it. Any other request closes the
-//! batch first.
+//! Requests are written in the order in which callers make them, and the server replies in that order. So a
+//! queue identifies the recipient of the next reply. A batch is one call of a script for several requests; it
+//! stays open until the next write. Only a `SET` of a lock that is not in the batch may overtake it. Any
+//! other request closes the batch first.
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
@@ -89,8 +89,8 @@ impl Requests {
         slot
     }
 
-    /// Adds a request about the lock `name` to the open batch. `join` appends it to the common keys and arguments.
-    /// `new` begins the call, by the script's source if the server has lost the script.
+    /// Adds a request about the lock `name` to the open batch. `join` appends it to the common keys and
+    /// arguments. `new` begins the call, by the script's source if the server has lost the script.
     pub(super) fn add_to_batch(
         &mut self,
         name: &str,
@@ -145,8 +145,9 @@ impl Requests {
 
     /// True if an array with these `parts` belongs to a subscription, and is no reply.
     ///
-    /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays nevertheless. If one counted as a reply, each
-    /// later caller would get the reply to another request. No reply to this library begins with one of these words and a second text.
+    /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays nevertheless.
+    /// If one counted as a reply, each later caller would get the reply to another request. No reply to this
+    /// library begins with one of these words and a second text.
     pub(super) fn is_push(&self, parts: &[Value]) -> bool {
         let [Value::Text(kind), Value::Text(_), ..] = parts else { return false };
         self.has_subscribed && [b"message".as_slice(), b"subscribe"].iter().any(|word| kind.ends_with(word))
@@ -161,8 +162,8 @@ impl Requests {
                 if matches!(&value, Value::Error(error) if error.code() == "NOSCRIPT") {
                     self.has_lost_script = true;
                 }
-                // Any reply but an array means that the server has refused the whole call and done nothing. Each caller
-                // then gets nil, and sends its request individually.
+                // Any reply but an array means that the server has refused the whole call and done nothing.
+                // Each caller then gets nil, and sends its request individually.
                 let mut parts = match value {
                     Value::Array(parts) if parts.len() == slots.len() => parts.into_iter(),
                     _ => Vec::new().into_iter(),
@@ -175,15 +176,16 @@ impl Requests {
         true
     }
 
-    /// Treats the confirmation of a subscription as the reply to the oldest request. Ignored if that request is no
-    /// subscription.
+    /// Treats the confirmation of a subscription as the reply to the oldest request. Ignored if that request
+    /// is no subscription.
     pub(super) fn confirm_subscription(&mut self, woken: &mut Vec<Waker>) {
         if matches!(self.expected.front(), Some(Expected { recipient: Recipient::Subscriber(_), .. })) {
             self.answer(Value::Int(1), woken);
         }
     }
 
-    /// Fails all requests. Those that end after the first `written` bytes never reached the server as a whole, so it has not applied them.
+    /// Fails all requests. Those that end after the first `written` bytes never reached the server as a
+    /// whole, so it has not applied them.
     pub(super) fn fail(&mut self, written: u64, broken: &Broken, woken: &mut Vec<Waker>) {
         self.close_batch();
         self.out.clear();
@@ -264,5 +266,6 @@ fn digest(name: &[u8]) -> u64 {
     name.iter().fold(0, |digest: u64, byte| digest.wrapping_mul(31).wrapping_add(u64::from(*byte)))
 }
 
-/// The largest batch. With larger ones, client and server would wait for each other instead of working in parallel.
+/// The largest batch. With larger ones, client and server would wait for each other instead of working in
+/// parallel.
 const MAX_BATCH: usize = 32;

@@ -165,8 +165,8 @@ async fn requests_that_leave_as_one_need_no_other_request_to_leave() {
     assert_eq!(read.expect("the driver writes them"), ["ASKING", "GET a"]);
 }
 
-/// Tokio makes a task that has used up its cooperative budget yield before it uses a socket. Its requests must not wait
-/// for that.
+/// Tokio makes a task that has used up its cooperative budget yield before it uses a socket. Its requests
+/// must not wait for that.
 #[test]
 fn a_request_leaves_although_its_caller_s_runtime_stands_still() {
     let driving = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -227,8 +227,8 @@ fn a_caller_that_goes_may_take_another_one_with_it() {
     are_gone.recv_timeout(Duration::from_secs(5)).expect("it does not wait for itself");
 }
 
-/// SAFETY RULE: the client knows of each request whether the server can have applied it. TLS sends records, and reports
-/// a failure even if earlier records were sent.
+/// SAFETY RULE: the client knows of each request whether the server can have applied it. TLS sends records,
+/// and reports a failure even if earlier records were sent.
 #[tokio::test]
 async fn a_request_that_left_before_a_failure_in_the_same_write_was_sent() {
     struct Records(usize);
