@@ -17,7 +17,8 @@ use crate::protocol::{InvalidOption, LockName, Quorum, words};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// Other clients have the lock on so many nodes that no majority is left. Go's redsync: `ErrTaken`.
+    /// Another client holds the lock, or has so many of its nodes that no majority is left. Go's
+    /// redsync: `ErrTaken`.
     #[non_exhaustive]
     Taken {
         /// The lock.
@@ -75,9 +76,9 @@ pub enum Error {
         /// The lock.
         name: LockName,
     },
-    /// The caller would wait for itself: it has this lock by another guard. Set a limit for the
-    /// [wait](crate::LockAll::wait) if another part of the same task releases that guard.
-    #[non_exhaustive]
+    /// [`LockAll`](crate::LockAll) would wait for a lock that its caller holds already. If another part of
+    /// the same task releases that guard, set a limit for the [wait](crate::LockAll::wait). A single mutex
+    /// does not return this error: it waits, and logs a warning.
     WouldDeadlock {
         /// The lock.
         name: LockName,
@@ -122,25 +123,25 @@ pub enum Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// [`Error::Taken`]
+    /// [`Error::Taken`]: another client holds the lock. Try again later.
     Taken,
-    /// [`Error::NoQuorum`]
+    /// [`Error::NoQuorum`]: too few nodes answer or vote. Retry, unless there is a [`Error::remedy`].
     NoQuorum,
-    /// [`Error::ValidityExhausted`]
+    /// [`Error::ValidityExhausted`]: the nodes answered too late for the expiry. A retry may succeed.
     ValidityExhausted,
-    /// [`Error::AlreadyExpired`]
+    /// [`Error::AlreadyExpired`]: the nodes no longer have the lease.
     AlreadyExpired,
-    /// [`Error::Lost`]
+    /// [`Error::Lost`]: the lock has ended under its guard. The work may be half done.
     Lost,
-    /// [`Error::Cancelled`]
+    /// [`Error::Cancelled`]: the caller has ended its own wait.
     Cancelled,
-    /// [`Error::WouldDeadlock`]
+    /// [`Error::WouldDeadlock`]: the caller would wait for itself. A retry does not help.
     WouldDeadlock,
     /// [`Error::InvalidOption`], [`Error::InvalidUrl`] or [`Error::DuplicateNode`]: a mistake of the caller.
     Invalid,
-    /// [`Error::ShutDown`]
+    /// [`Error::ShutDown`]: the client takes no more locks.
     ShutDown,
-    /// [`Error::Runtime`]
+    /// [`Error::Runtime`]: the client lacks a runtime or a thread that it needs.
     Runtime,
 }
 

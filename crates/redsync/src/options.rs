@@ -277,11 +277,13 @@ macro_rules! option_methods {
             }
 
             /// Whether a restarted node must wait before it votes, because it may have forgotten another
-            /// holder. It waits as long as the lock may stay closed: the expiry plus the
-            /// [`lock_delay`](Self::lock_delay), or [`hold_at_least`](Self::hold_at_least) if that is longer,
-            /// and the drift allowance. Default: on with several nodes, and if a node can fail over, as with
-            /// Sentinel. With one independent server, it applies only to a call that has seen a holder before
-            /// the restart; `false` turns that off too.
+            /// holder. It waits as long as the lock may stay closed, plus the drift allowance. That is the
+            /// longer of two times: the expiry plus the [`lock_delay`](Self::lock_delay), and
+            /// [`hold_at_least`](Self::hold_at_least).
+            ///
+            /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With one
+            /// independent server, only callers that were already waiting behind a holder hold back after a
+            /// restart; `false` turns that off too.
             ///
             /// The time depends on this client's options, unless
             /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a lock should

@@ -18,8 +18,9 @@ impl Redsync {
     /// when all dropped guards and cancelled attempts are released, or after 5 s. Returns true if all is
     /// done, and no guard is alive.
     ///
-    /// On SIGTERM, finish or abort the tasks that hold locks, and then call this. It waits up to 250 ms for
-    /// their guards.
+    /// A program that returns from `main` need not call this. Call it before the process ends in another way,
+    /// as by `std::process::exit`. First finish or abort the tasks that hold locks: this waits only 250 ms
+    /// for their guards.
     ///
     /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking), is renewed
     /// until that thread returns. Its [`LostSignal`](crate::LostSignal) ends within one expiry, so that the

@@ -104,8 +104,8 @@ impl Wait {
     ///
     /// * A limit under 50 ms does not interrupt the first try, which is then as long as that of
     ///   [`try_lock`](crate::Mutex::try_lock).
-    /// * In the first try, a server that has answered before gets four of its round trips for each step of
-    ///   connecting and for each request, but no more than a request's time-out.
+    /// * A distant server may finish the first try after the limit, as long as it keeps answering. Each
+    ///   answer may take four times its usual round trip, and at most a request's time-out.
     ///
     /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {

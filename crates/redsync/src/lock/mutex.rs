@@ -78,10 +78,11 @@ impl Mutex {
     /// or `spawn_blocking`: that work has begun before the lock is acquired.
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then expires,
-    /// and the event `work is done, but its release failed` has the error. That includes a release that finds
-    /// the lease gone, because a node lost it or an operator forced it. Another client may then have worked
-    /// at the same time, so the event `lock lost` reports it too. To act on that, use [`lock`](Mutex::lock)
-    /// and [`Guard::unlock`].
+    /// and the event `work is done, but its release failed` has the error.
+    ///
+    /// The result is also returned if the release finds the lease gone, because a node lost it or an operator
+    /// forced it. Another client may then have worked at the same time, and the event `lock lost` reports it.
+    /// To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

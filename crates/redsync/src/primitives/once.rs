@@ -251,11 +251,11 @@ impl Once {
     /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run
     /// it, or skip it.
     ///
-    /// A job with a schedule is in doubt if the nodes have started since five minutes before its time. By
-    /// default it then runs, or with [`at_most_once`](Once::at_most_once) fails.
+    /// A job with a schedule is in doubt if the nodes started after its time, or less than five minutes
+    /// before it. By default it then runs, or with [`at_most_once`](Once::at_most_once) fails.
     ///
-    /// With a period, the default is an error, for up to two thirds of a period. It ends earlier if a new
-    /// period begins by the nodes' clocks. The job may then run again early. With
+    /// With a period, the default is an error, for up to two thirds of a period. The doubt ends earlier if a
+    /// new period begins by the nodes' clocks. The job may then run again early. With
     /// [`at_most_once`](Once::at_most_once), it does not end earlier.
     ///
     /// A node that restarted and still has the record of an earlier run counts as having kept its data. That

@@ -21,8 +21,10 @@ impl Redsync {
     /// The schedule is a crontab's: `30 2 * * *` or `@daily`, optionally with seconds in front. Its time zone
     /// is that of a prefix such as `TZ=Europe/Berlin `, else the variable `TZ`, else the system's.
     ///
-    /// A call belongs to the latest scheduled time, or to the next if that is at most 30 s and a tenth of the
-    /// gap away. The job runs under the lock `name`. A wrong name or schedule is an error when the job first
+    /// A call belongs to the latest scheduled time. It belongs to the next one if it is early by at most
+    /// 30 s, or by a tenth of the gap between the two if that is less.
+    ///
+    /// The job runs under the lock `name`. A wrong name or schedule is an error when the job first
     /// begins.
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         Once::new(self.mutex(name), Cadence::Schedule(Schedule::parse(schedule.as_ref()).map(Arc::new)))
@@ -48,9 +50,10 @@ impl Once {
     /// * Failures are logged. If the work fails, each other machine tries it once. If the nodes fail, this
     ///   retries until the next time.
     /// * After `stop`, the work that runs still finishes.
-    /// * At its start, this makes up for the latest time, so a deployment loses no run. A job that has never
-    ///   run with this schedule waits for its next time.
-    /// * Runs never overlap. Of the times that pass during a run, only the latest is made up for.
+    /// * `work` gets the scheduled time, as a duration since 1970.
+    /// * If the latest scheduled time has not run, this runs it at its start, so a deployment loses no run.
+    ///   A job that has never run with this schedule waits for its next time.
+    /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
     ///
     /// # Errors
     ///
