@@ -282,7 +282,7 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
         }
         assert!(!wait.is_finished(), "the wait ended during an outage");
         guard.unlock().await.unwrap();
-        timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
+        drop(timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap());
     }
 }
 
