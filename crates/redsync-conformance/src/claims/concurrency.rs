@@ -75,8 +75,9 @@ pub(crate) async fn two_grants_never_have_the_same_fence(trial: &Trial) -> Verdi
     for ticket in 1..=TASKS {
         let (lock, client, outcomes) = (lock.clone(), trial.client(), Arc::clone(&outcomes));
         tasks.spawn(async move {
-            for _ in 0..GRANTS {
-                let waiter = client.waiter(&lock, "waiter", ticket).proposing(number);
+            for turn in 0..GRANTS as u64 {
+                // With one ticket for all its turns, the last task would wait for every other grant.
+                let waiter = client.waiter(&lock, "waiter", turn * TASKS + ticket).proposing(number);
                 let fence = match waiter.enter(LONG).await?.places[..] {
                     [Placed::Granted(fence)] => fence,
                     _ => waiter.learns_its_fence(LONG).await?,

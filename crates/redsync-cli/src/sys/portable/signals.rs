@@ -1,7 +1,7 @@
 //! Which signals a process ignores or has received, as far as that can be known without /proc.
 //!
 //! The listener takes a signal in a handler, and writes its number to stdout. It does not use sigwait(3):
-//! after Ctrl-Z and `fg`, macOS ends that wait with a signal that nobody has sent.
+//! after Ctrl-Z and `fg`, macOS ends that wait with a false SIGHUP.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;

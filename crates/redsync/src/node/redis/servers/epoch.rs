@@ -110,6 +110,7 @@ impl PrimaryEpoch {
             }
             Shards::Unsettled => Err(replies
                 .into_iter()
+                .filter(|reply| !shards::is_about_the_key(reply))
                 .find_map(|reply| Reply::read(reply, account).err())
                 .unwrap_or_else(|| NodeFault::unreachable("another server has just taken over its address"))),
             Shards::One => Ok(epoch),

@@ -59,7 +59,7 @@ fn run_in(reply: &Value) -> Option<&[u8]> {
 }
 
 /// True if the user may not use the key, or if a member of a cluster does not keep it.
-fn is_about_the_key(reply: &Value) -> bool {
+pub(crate) fn is_about_the_key(reply: &Value) -> bool {
     has_moved(reply)
         || matches!(reply, Value::Error(error) if ["NOPERM", "CLUSTERDOWN"].contains(&error.code()))
 }
