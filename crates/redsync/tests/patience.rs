@@ -83,6 +83,28 @@ async fn a_connection_that_was_forgotten_on_the_way_does_not_use_up_a_try() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_try_on_a_forgotten_connection_goes_on_if_another_request_has_replaced_it_meanwhile() {
+    let server = RedisServer::start();
+    let try_beside = async |other: &str| {
+        let proxy = Proxy::before(&server);
+        let redsync = Redsync::connect(proxy.url()).await.unwrap();
+        let guard = redsync.mutex(format!("held {other}")).renew(false).lock().await.unwrap();
+        proxy.half_open();
+        // The other request may take 400 ms, this one 2 s.
+        let patient = redsync.mutex(format!("beside {other}")).timeout_factor(0.25);
+        let (tried, ()) = tokio::join!(patient.lock_now(), async {
+            match other {
+                "try" => _ = redsync.mutex("other").lock_now().await,
+                _ => _ = guard.unlock().await,
+            }
+        });
+        drop(tried.unwrap());
+    };
+
+    tokio::join!(try_beside("try"), try_beside("release"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_try_waits_for_a_new_connection_that_is_slower_than_the_forgotten_one() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -102,7 +124,7 @@ async fn a_try_on_a_known_server_that_hangs_does_not_wait_for_the_time_out_of_co
     // After a second, a connection counts as idle, so the try replaces it.
     sleep(Duration::from_millis(1_200)).await;
     server.pause();
-    let (took, tried) = timed(mutex.try_lock()).await;
+    let (took, tried) = timed(mutex.timeout_factor(0.05).try_lock()).await;
     assert_eq!(tried.unwrap_err().kind(), ErrorKind::NoQuorum);
     assert!(took < Duration::from_millis(2_500), "{took:?}");
 }

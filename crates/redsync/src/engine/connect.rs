@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
 use crate::node::FaultKind;
 use crate::node::pace::Pace;
-use crate::protocol::LockName;
+use crate::protocol::{Instant, LockName};
 use crate::settings::Settings;
 use crate::wait::TryLimit;
 
@@ -100,18 +100,31 @@ impl Engine {
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
     }
 
-    /// True if a request has failed with `error` because its connections were dead, and new ones are open
-    /// now. The caller may then repeat it.
-    pub(crate) async fn has_reconnected(&self, settings: &Settings, limit: TryLimit, error: &Error) -> bool {
+    /// True if a request that was `sent` has failed with `error` because its connections were dead, and new
+    /// ones are open now. The caller may then repeat it.
+    pub(crate) async fn has_reconnected(
+        &self,
+        settings: &Settings,
+        limit: TryLimit,
+        sent: Instant,
+        error: &Error,
+    ) -> bool {
         let Error::NoQuorum { nodes, .. } = error else { return false };
         let is_connected = || self.is_connected(Some(&settings.name));
         if self.time_until(limit.end()).is_zero() {
             return false;
         }
         if is_connected() {
-            // Another caller has reconnected already.
-            return nodes.iter().any(|node| {
-                matches!(node, NodeError::Failed { source, .. } if source.kind() == FaultKind::Disconnected)
+            // Another caller may have reconnected already.
+            let has_new_connection = |label: &str| {
+                let mut paces = self.nodes.iter().zip(&self.paces);
+                let waited = self.clock.now().saturating_since(sent);
+                paces.any(|(node, pace)| pace.since_last_step() < waited && node.to_string() == label)
+            };
+            return nodes.iter().any(|node| match node {
+                NodeError::Failed { source, .. } => source.kind() == FaultKind::Disconnected,
+                NodeError::Timeout { node, .. } => has_new_connection(node),
+                _ => false,
             });
         }
         // A node expects a new connection to take as long as the last one. After a silence, the path may be a

@@ -174,7 +174,7 @@ impl Attempt {
     /// The caller may then drop this attempt, and try again with a new token.
     pub(crate) async fn has_reconnected(&self) -> bool {
         let (Some(Err(error)), state) = (&self.result, self.state()) else { return false };
-        Box::pin(state.engine.has_reconnected(&state.config.settings, self.limit, error)).await
+        Box::pin(state.engine.has_reconnected(&state.config.settings, self.limit, state.drawn, error)).await
     }
 
     pub(crate) const fn state(&self) -> &Arc<TokenState> {

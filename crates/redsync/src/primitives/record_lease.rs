@@ -52,11 +52,12 @@ impl Engine {
         let mut is_first = true;
         loop {
             let may_be_stale = self.connect_for_try(settings, limit).await? && std::mem::take(&mut is_first);
+            let sent = self.clock.now();
             let error = match request().await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            if !(may_be_stale && self.has_reconnected(settings, limit, &error).await) {
+            if !(may_be_stale && self.has_reconnected(settings, limit, sent, &error).await) {
                 self.pause_before_retry(error, end).await?;
             }
         }

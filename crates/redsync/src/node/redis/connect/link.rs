@@ -122,6 +122,9 @@ pub(crate) struct Shared {
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
+    /// The pace of the engine that last asked for a connection. Later connections report to it too, also
+    /// those that a release or a waiter opens.
+    pace: Mutex<Option<Arc<Pace>>>,
     is_reported: bool,
 }
 
@@ -179,6 +182,7 @@ impl Link {
             demotions,
             was_genuine: AtomicBool::new(false),
             connected_in: Mutex::default(),
+            pace: Mutex::default(),
             is_reported,
         };
         Self { shared: Arc::new(shared), replicas }
@@ -251,7 +255,9 @@ impl Link {
                         *state =
                             State::Connecting { done: done.clone(), failed: failed.clone(), since, runtime };
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
-                        tokio::spawn(Pace::scope(Pace::current(), connecting));
+                        let mut pace = self.shared.pace.lock();
+                        *pace = Pace::current().or(pace.take());
+                        tokio::spawn(Pace::scope(pace.clone(), connecting));
                         (done, failed)
                     }
                 }
