@@ -46,6 +46,7 @@ pub(crate) mod extend;
 pub(crate) mod fence;
 pub(crate) mod node_clocks;
 pub(crate) mod queue;
+mod record_lease;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod renewer;

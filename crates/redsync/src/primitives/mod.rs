@@ -10,6 +10,5 @@ mod run;
 pub(crate) mod guards;
 pub(crate) mod lock_all;
 pub(crate) mod multi_lock_call;
-pub(crate) mod record_lease;
 pub(crate) mod semaphore;
 pub(crate) mod stop;
