@@ -108,10 +108,8 @@ impl PrimaryEpoch {
             Shards::Several => {
                 Err(unguarded("this is a proxy with several shards, of which the guard sees only one", None))
             }
-            Shards::Unsettled => Err(replies
-                .into_iter()
-                .filter(|reply| !shards::is_about_the_key(reply))
-                .find_map(|reply| Reply::read(reply, account).err())
+            Shards::Unsettled => Err(shards::first_failure(replies)
+                .and_then(|reply| Reply::read(reply, account).err())
                 .unwrap_or_else(|| NodeFault::unreachable("another server has just taken over its address"))),
             Shards::One => Ok(epoch),
         }

@@ -53,13 +53,18 @@ impl Shards {
     }
 }
 
+/// Returns the reply that says why the shards are [unsettled](Shards::Unsettled), if one does.
+pub(crate) fn first_failure(replies: Vec<Value>) -> Option<Value> {
+    replies.into_iter().find(|reply| matches!(reply, Value::Error(_)) && !is_about_the_key(reply))
+}
+
 fn run_in(reply: &Value) -> Option<&[u8]> {
     let Value::Text(run) = reply else { return None };
     Some(run)
 }
 
 /// True if the user may not use the key, or if a member of a cluster does not keep it.
-pub(crate) fn is_about_the_key(reply: &Value) -> bool {
+fn is_about_the_key(reply: &Value) -> bool {
     has_moved(reply)
         || matches!(reply, Value::Error(error) if ["NOPERM", "CLUSTERDOWN"].contains(&error.code()))
 }
@@ -73,12 +78,23 @@ mod tests {
     use crate::node::redis::wire::ErrorReply;
 
     /// A lower-case word is a run id, and any other an error.
-    fn shown_by(replies: &str) -> Shards {
+    fn replies(words: &str) -> Vec<Value> {
         let reply = |word: &str| match word == word.to_lowercase() {
             true => Value::Text(word.into()),
             false => Value::Error(ErrorReply::new(word)),
         };
-        Shards::shown_by(&replies.split(' ').map(reply).collect::<Vec<_>>())
+        words.split(' ').map(reply).collect()
+    }
+
+    fn shown_by(words: &str) -> Shards {
+        Shards::shown_by(&replies(words))
+    }
+
+    #[test]
+    fn a_shard_that_is_down_is_not_reported_as_a_missing_right() {
+        let failure = first_failure(replies("a NOPERM MOVED LOADING a"));
+        assert!(matches!(&failure, Some(Value::Error(error)) if error.code() == "LOADING"), "{failure:?}");
+        assert!(first_failure(replies("a NOPERM b b")).is_none());
     }
 
     #[test]
