@@ -102,10 +102,10 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, but not its threads or the requests that it has sent. So the lock is
-    /// released after 20 ms, or after its [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the
-    /// lock stays until the process exits or the lock expires. `docs/in-a-service.md` in the repository has
-    /// all cases.
+    /// Dropping the future drops `work`, and releases the lock 20 ms later. Threads that the work has
+    /// started, and requests that it has sent, go on. To give them longer, set a
+    /// [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the lock stays until the process exits
+    /// or the lock expires. `docs/in-a-service.md` in the repository has all cases.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
     }

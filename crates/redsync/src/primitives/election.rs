@@ -42,7 +42,9 @@ use crate::redsync::Redsync;
 /// without blanks.
 ///
 /// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the
-/// same options. Do not use the name for other work: its holder would count as the leader.
+/// same options. Do not use the name for other work: its holder would count as the leader. If the client has
+/// a default [`wait`](crate::Builder::lock_options), a campaign fails at that limit. To campaign for as long
+/// as it takes, give the election [`Wait::forever`](crate::Wait::forever).
 ///
 /// **Do not** elect a leader to divide work: take a lock for each part instead.
 ///
@@ -51,10 +53,13 @@ use crate::redsync::Redsync;
 /// Do not rely on an election alone to protect data. Let the resource compare [terms](Leadership::term),
 /// because two processes can act as the leader in these cases:
 ///
-/// * A leader is paused, and resumes after its term. It can still write before it notices the loss.
-/// * A single server restarts and forgets the leader. A new candidate can then lead beside the old leader,
-///   until that one's next renewal. The [`restart_guard`](Election::restart_guard) prevents this. With one
-///   server, turn it on yourself.
+/// * A leader is paused, or its code blocks, until after its term. It can still write before it notices the
+///   loss. Check [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
+/// * The leader's work has spawned tasks, which do not end with it. Own them in a
+///   [`JoinSet`](tokio::task::JoinSet), which ends them when it is dropped.
+/// * A single server restarts without its data. Candidates that were waiting hold back for one expiry, but a
+///   new one can lead beside the old leader until that one's next renewal. The
+///   [`restart_guard`](Election::restart_guard) prevents this. With one server, turn it on yourself.
 /// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without redsync's
 ///   knowledge.
 ///
@@ -87,16 +92,10 @@ impl Election {
     ///
     /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has
     /// returned or was dropped. If the lock is lost, the nodes keep the lease a little longer than the leader
-    /// trusts it. This has three limits:
+    /// trusts it. [Limits](Election#limits) has the exceptions.
     ///
-    /// * `work` cannot be interrupted between two of its own await points. Blocking code goes on after the
-    ///   term. Check [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
-    /// * Tasks that `work` has spawned do not end with it. Own them in a [`JoinSet`](tokio::task::JoinSet),
-    ///   which ends them when it is dropped. A task that keeps a clone of the leadership keeps the lock, too,
-    ///   until it drops the clone or the lock is lost.
-    /// * A single server that restarts without its data forgets the leader, who learns that at its next
-    ///   renewal. Candidates that were waiting hold back for one expiry. One that arrives first after the
-    ///   restart does not, unless the [`restart_guard`](Election::restart_guard) is on.
+    /// A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or the lock
+    /// is lost.
     ///
     /// An outage of the nodes does not end the call: the candidate tries again until a majority answers.
     ///

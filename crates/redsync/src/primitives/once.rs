@@ -34,25 +34,26 @@ use crate::wait::{TryLimit, Wait};
 /// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a
 /// schedule.
 ///
-/// All machines call [`begin`](Once::begin) at about the same time, for example from cron. One of them gets a
+/// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them gets the
 /// [`Turn`] and works. The others wait until it is done, and then get `None`. If it crashes or fails, the
-/// next one gets the turn.
+/// next one gets the turn. With a schedule, `repeat` makes these calls for you.
 ///
 /// ```
+/// # #[cfg(feature = "schedule")]
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-/// use std::time::Duration;
-///
+/// # async fn send_report() -> std::io::Result<()> { Ok(()) }
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// let report = redsync.once("lock:report", Duration::from_secs(15 * 60));
-/// if let Some(turn) = report.begin().await? {
-///     turn.run(async { /* … make the report … */ }).await?;
-///     turn.finish().await?; // from here on, the job is done in this period
-/// }
-/// assert!(report.is_done().await?);
+/// let report = redsync.once_at("lock:report", "30 2 * * *");
+/// // The first `?` is for the lock, the second for the work.
+/// report.run(send_report()).await?.transpose()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// **How long the others wait.** With a schedule, until its next time. With a period, for as long as the work
+/// takes. [`wait`](Once::wait) sets another limit. If you spawn a caller in each period, limit it to the
+/// period, so that callers do not pile up while the job fails.
 ///
 /// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No
 /// clock has to be right. All callers must use the same period: the shortest gap between two planned runs.
@@ -170,6 +171,20 @@ impl Once {
     /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller
     /// arrived.
     ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
+    /// if let Some(turn) = report.begin().await? {
+    ///     turn.run(async { /* … make the report … */ }).await?;
+    ///     turn.finish().await?; // from here on, the job is done in this period
+    /// }
+    /// assert!(report.is_done().await?);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
     /// # Errors
     ///
     /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the wait
@@ -264,11 +279,10 @@ impl Once {
         Self { runs_if_unknown: Some(runs), ..self }
     }
 
-    /// The same job with `options` in place of all options of its lock. [`wait`](LockOptions::wait) limits
-    /// how long a caller waits for another one's work. With a schedule, the default is until the next time.
-    /// If you spawn a caller in each period, limit it to the period, so that callers do not pile up while the
-    /// job fails. [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that
-    /// skips the job would hold the lock.
+    /// The same job with `options` in place of all options of its lock.
+    ///
+    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the
+    /// job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(options);
         self
