@@ -1,8 +1,13 @@
 //! Measures time on a machine that may be busy or stall.
 //!
-//! One thread of the process sleeps in short ticks, and adds up how late it wakes. A test takes that off a
-//! time before it compares the time with an upper bound. On an idle machine nothing is taken off.
+//! A test takes the machine's stalls off a time before it compares the time with an upper bound. On an idle
+//! machine nothing is taken off. The larger of two measures counts:
+//!
+//! * One thread of the process sleeps in short ticks, and adds up how late it wakes.
+//! * Linux tells for how long the measuring thread has waited for a processor. That also shows a slow
+//!   computation, which the ticks miss because the scheduler prefers a thread that mostly sleeps.
 
+use std::fs;
 use std::sync::{LazyLock, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,12 +17,15 @@ use std::time::{Duration, Instant};
 pub struct Stopwatch {
     began: Instant,
     stalled_before: Duration,
+    /// The thread that has started it, and for how long that had waited by then.
+    thread: Option<(u32, Duration)>,
 }
 
 impl Stopwatch {
     /// Starts now.
     pub fn start() -> Self {
-        Self { stalled_before: all_stalls(), began: Instant::now() }
+        let thread = this_thread().and_then(|thread| Some((thread, waited_by(thread)?)));
+        Self { thread, stalled_before: all_stalls(), began: Instant::now() }
     }
 
     /// The real time, for lower bounds.
@@ -30,10 +38,21 @@ impl Stopwatch {
         self.elapsed().saturating_sub(self.stalled())
     }
 
-    /// For how long the machine has kept a waking thread from running.
+    /// For how long the machine has kept a thread from running.
     pub fn stalled(&self) -> Duration {
-        all_stalls().saturating_sub(self.stalled_before)
+        let own = self.thread.and_then(|(thread, before)| Some(waited_by(thread)?.saturating_sub(before)));
+        all_stalls().saturating_sub(self.stalled_before).max(own.unwrap_or_default())
     }
+}
+
+fn this_thread() -> Option<u32> {
+    fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
+}
+
+/// The second field of `schedstat`: the nanoseconds that a thread was runnable without running.
+fn waited_by(thread: u32) -> Option<Duration> {
+    let fields = fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?;
+    fields.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 /// Includes a stall that the ticking thread has not woken from yet.

@@ -10,11 +10,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
+use crate::support::timing::{END_WAIT, assert_done_after};
 use crate::support::warnings::warnings_during;
 use crate::support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
 use redsync::node::MemoryNode;
 use redsync::{Guard, Redsync, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -472,24 +473,26 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
     assert!(took < EXPIRY / 2, "the runtime was blocked for {took:?}");
 }
 
-/// Drops a guard after its runtime, and after `meanwhile`. Returns the number of warnings.
-fn drop_after(runtime: Runtime, server: &RedisServer, meanwhile: impl FnOnce()) -> usize {
-    let redsync = runtime.block_on(connect_to(server));
-    let guard: Guard = runtime.block_on(redsync.mutex("orders:42").lock()).unwrap();
-    drop(runtime);
-    meanwhile();
+/// Returns a guard whose runtime has ended.
+fn orphan(runtime: Runtime, server: &RedisServer) -> Guard {
+    runtime.block_on(async { connect_to(server).await.mutex("orders:42").lock().await.unwrap() })
+}
+
+fn warnings_of_drop(guard: Guard) -> usize {
     in_time(move || warnings_during(|| drop(guard)).len())
 }
 
 #[test]
 fn a_guard_dropped_after_its_runtime_is_released() {
     for runtime in runtimes() {
-        let (server, mut stopwatch) = (RedisServer::start(), Stopwatch::start());
-        let warnings = drop_after(runtime, &server, || stopwatch = Stopwatch::start());
-        // The drop waits for 400 ms, of which a release needs a few.
-        let has_stalled = stopwatch.stalled() > Duration::from_millis(100);
-        assert!(has_stalled || (warnings, server.get("orders:42")) == (0, None), "{warnings} warnings");
-        wait_until("the lock is released", EXPIRY / 2, || server.get("orders:42").is_none());
+        let server = RedisServer::start();
+        let guard = orphan(runtime, &server);
+        let end = || {
+            let began = Instant::now();
+            assert!(warnings_of_drop(guard) == 0 || began.elapsed() >= END_WAIT, "the drop warns");
+        };
+
+        assert_done_after(end, || server.get("orders:42").is_none());
     }
 }
 
@@ -497,7 +500,10 @@ fn a_guard_dropped_after_its_runtime_is_released() {
 fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
     for runtime in runtimes() {
         let server = RedisServer::start();
-        assert_eq!(drop_after(runtime, &server, || server.pause()), 1);
+        let guard = orphan(runtime, &server);
+        server.pause();
+
+        assert_eq!(warnings_of_drop(guard), 1);
     }
 }
 

@@ -63,6 +63,9 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     forms.push(("UTF-16", utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes)));
     forms.push(("UTF-16, big-endian", utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes)));
     forms.push(("UTF-16 without a mark", utf_16(text, u16::to_le_bytes)));
+    let half_a_letter = [vec![0xff, 0xfe, 0x00, 0xd8], utf_16(&format!("\n{text}"), u16::to_le_bytes)];
+    forms.push(("UTF-16 with damaged text before it", half_a_letter.concat()));
+    forms.push(("a zero byte before it", format!("\n\0\n{text}").into_bytes()));
     forms
 }
 

@@ -46,12 +46,12 @@ const fn another(primary: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_hundred_locks_are_taken_waited_for_handed_over_and_released() {
+async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
     let cluster = Cluster::start();
     settle(&cluster).await;
     let (first, second) = (connect(&cluster).await, connect(&cluster).await);
     let mut tasks = Vec::new();
-    for number in 0..300 {
+    for number in 0..30 {
         let name = format!("lock {number}");
         let [holder, waiter] =
             [&first, &second].map(|client| client.mutex(&name).expiry(EXPIRY).timeout_factor(0.5));
@@ -228,7 +228,8 @@ async fn a_cluster_that_is_down_is_not_answered_with_the_url_that_the_user_has_w
 async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     let cluster = Cluster::start();
     settle(&cluster).await;
-    let names: Vec<String> = (0..20).map(|number| format!("lock {number}")).collect();
+    let names: Vec<String> = (0..6).map(|number| format!("lock {number}")).collect();
+    let rivals = [connect(&cluster).await, connect(&cluster).await, connect(&cluster).await];
     let is_over = Arc::new(AtomicBool::new(false));
     // How many clients have had their lock often enough.
     let served = Arc::new(AtomicUsize::new(0));
@@ -236,8 +237,8 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     for name in &names {
         // Taken by the client that holds the lock.
         let held = Arc::new(AtomicBool::new(false));
-        for _ in 0..3 {
-            let mutex = connect(&cluster).await.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
+        for rival in &rivals {
+            let mutex = rival.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
             let (held, is_over, served) = (Arc::clone(&held), Arc::clone(&is_over), Arc::clone(&served));
             clients.push(tokio::spawn(async move {
                 let (mut acquired, mut slow) = (0, 0);

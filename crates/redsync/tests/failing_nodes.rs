@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, assert_contains, connect, connect_to, keys_on, median, timed, timed_both_ways, wait_until_empty,
+    DEADLINE, assert_contains, assert_near_floor, connect, connect_to, keys_on, timed, timed_both_ways,
+    wait_until_empty,
 };
 use redsync::node::FaultKind;
-use redsync::{Error, NodeError, Operation, Redsync, Wait};
+use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -193,17 +194,19 @@ async fn a_hung_node_does_not_delay_the_lock() {
     let (expiry, timeout) = (Duration::from_secs(3600), Duration::from_secs(2));
     let servers = servers(3);
     let mutex = connect(&servers).await.mutex("name").expiry(expiry);
+    let healthy = connect_to(&servers[0]).await.mutex("other");
     servers[1].pause();
+    let work = async |mutex: &Mutex| {
+        let guard = mutex.lock().await.unwrap();
+        guard.extend().await.unwrap();
+        guard.unlock().await.unwrap();
+    };
 
     // Long enough for the client to abandon the connection, and to time out on a new one.
-    let (began, mut after_time_out) = (Instant::now(), Vec::new());
+    let (began, mut after_time_out, mut floors) = (Instant::now(), Vec::new(), Vec::new());
     while began.elapsed() < timeout * 4 {
-        let (took, ()) = timed(async {
-            let guard = mutex.lock().await.unwrap();
-            guard.extend().await.unwrap();
-            guard.unlock().await.unwrap();
-        })
-        .await;
+        floors.push(timed(work(&healthy)).await.0);
+        let (took, ()) = timed(work(&mutex)).await;
 
         assert!(took < SLACK, "{took:?}, {:?} after the node hung", began.elapsed());
         after_time_out.extend((began.elapsed() > timeout).then_some(took));
@@ -211,8 +214,7 @@ async fn a_hung_node_does_not_delay_the_lock() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    let usual = median(after_time_out);
-    assert!(usual < Duration::from_millis(200), "{usual:?}");
+    assert_near_floor(after_time_out, floors, Duration::from_millis(100));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -222,7 +224,8 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     servers[0].pause();
     servers[2].pause();
 
-    let (took, locked) = timed_both_ways(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
+    let mutex = redsync.mutex("name").with(LockOptions::new().wait(Wait::tries(1)));
+    let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     let error = locked.unwrap_err();
     let Error::NoQuorum { nodes, .. } = &error else {
@@ -248,7 +251,8 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
-        let mutex = redsync.mutex("name").expiry(Duration::from_secs(expiry)).wait(Wait::tries(1));
+        let options = LockOptions::new().expiry(Duration::from_secs(expiry)).wait(Wait::tries(1));
+        let mutex = redsync.mutex("name").with(options);
 
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 

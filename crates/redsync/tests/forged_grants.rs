@@ -77,12 +77,10 @@ async fn confirm_grants_rejects_a_forged_grant() {
     for nodes in [1, 3] {
         assert!(!accepts_forged_grant(nodes, 1_000, true).await, "{nodes} nodes: two clients hold the lock");
         assert!(!accepts_forged_grant(nodes, HOUR, true).await, "{nodes} nodes: two clients hold the lock");
-        // Without confirmation, a waiter accepts it: a user who may read the queue and publish is trusted.
-        assert!(
-            accepts_forged_grant(nodes, 1_000, false).await,
-            "{nodes} nodes: the forged grant had no effect"
-        );
     }
+    // Without confirmation, a waiter accepts it: a user who may read the queue and publish is trusted. With
+    // several nodes, that depends on how fast the forger is, because a waiter gives a minority back.
+    assert!(accepts_forged_grant(1, 1_000, false).await, "the forged grant had no effect");
 }
 
 #[tokio::test(flavor = "multi_thread")]

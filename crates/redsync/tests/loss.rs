@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::future::{pending, poll_fn, ready};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, timed, wait_until_empty};
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, wait_until_empty};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Lost, NodeError};
 use redsync_testkit::{RedisServer, servers, wait_until};
@@ -19,9 +20,6 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Long enough to take a lock on a busy machine, and short enough to wait for its end.
 const SHORT: Duration = Duration::from_millis(300);
-
-/// The longest time for a call that asks no server.
-const AT_ONCE: Duration = Duration::from_millis(40);
 
 /// Holds ten locks while the `hung` servers are paused, so that renewals are in every phase at the end.
 async fn assert_losses_on_time(servers: &[RedisServer], hung: &[RedisServer], expiry: Duration) {
@@ -424,42 +422,18 @@ async fn a_signal_that_is_not_awaited_does_not_keep_the_lock() {
     wait_until_empty(&servers, 3 * SECOND);
 }
 
-/// Returns lost guards over `servers`, which all hang.
-async fn lost_guards(servers: &[RedisServer], guards: usize) -> Vec<Guard> {
-    let redsync = connect(servers).await;
-    let mut lost = Vec::new();
-    for number in 0..guards {
-        lost.push(redsync.mutex(number.to_string()).expiry(SECOND).lock().await.unwrap());
-    }
+#[tokio::test(flavor = "multi_thread")]
+async fn extending_and_unlocking_a_lost_guard_fail_at_once_while_all_servers_hang() {
+    let servers = servers(3);
+    let guard = connect(&servers).await.mutex("name").expiry(RENEWED).lock().await.unwrap();
     servers.iter().for_each(RedisServer::pause);
-    for guard in &lost {
-        timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
-    }
-    lost
-}
+    timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
+    let mut context = Context::from_waker(Waker::noop());
 
-#[tokio::test(flavor = "multi_thread")]
-async fn extending_a_lost_guard_fails_at_once_while_all_servers_hang() {
-    let servers = servers(3);
-    let mut took = Vec::new();
-    for guard in lost_guards(&servers, 5).await {
-        let (time, extended) = timed(guard.extend()).await;
-        assert_eq!(extended.unwrap_err().kind(), ErrorKind::Lost);
-        took.push(time);
-    }
-    assert!(median(took.clone()) < AT_ONCE, "{took:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unlocking_a_lost_guard_fails_at_once_while_all_servers_hang() {
-    let servers = servers(3);
-    let mut took = Vec::new();
-    for guard in lost_guards(&servers, 5).await {
-        let (time, unlocked) = timed(guard.unlock()).await;
-        assert!(matches!(unlocked.unwrap_err(), Error::Lost(lost) if !lost.was_released()));
-        took.push(time);
-    }
-    assert!(median(took.clone()) < AT_ONCE, "{took:?}");
+    let extended = pin!(guard.extend()).poll(&mut context);
+    assert!(matches!(extended, Poll::Ready(Err(Error::Lost(_)))), "{extended:?}");
+    let unlocked = pin!(guard.unlock()).poll(&mut context);
+    assert!(matches!(&unlocked, Poll::Ready(Err(Error::Lost(lost))) if !lost.was_released()), "{unlocked:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
-use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
+use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -17,6 +17,9 @@ const EXPIRY: Duration = Duration::from_millis(1_500);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// What a busy machine may add.
 const MARGIN: Duration = Duration::from_millis(250);
+
+/// A wait with a limit outlasts an outage, also one that a busy machine makes longer than the expiry.
+const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
 
 /// Servers with a proxy before each. The waiter connects through the proxies, the holder directly.
 struct Routes {
@@ -42,8 +45,8 @@ impl Routes {
     }
 
     /// Starts a waiter and returns once it is in the queue of every node.
-    fn wait(&self, name: &str) -> JoinHandle<Result<Guard, Error>> {
-        let mutex = self.waiter.mutex(name).expiry(EXPIRY);
+    fn wait(&self, name: &str, wait: Wait) -> JoinHandle<Result<Guard, Error>> {
+        let mutex = self.waiter.mutex(name).expiry(EXPIRY).wait(wait);
         let wait = tokio::spawn(async move { mutex.lock().await });
         self.until_in_queue(name, 1);
         wait
@@ -56,15 +59,6 @@ impl Routes {
     }
 }
 
-/// Unlocks a guard of [`Routes::wait`]. Its request deadline is 75 ms, so that it notices a silent network
-/// soon. On a busy machine, a healthy node may miss that deadline.
-async fn unlock_in_haste(guard: Guard) {
-    if let Err(error) = guard.unlock().await {
-        let is_late = error.nodes().iter().any(|node| matches!(node, NodeError::Timeout { .. }));
-        assert!(error.kind() == ErrorKind::NoQuorum && is_late, "{error}");
-    }
-}
-
 /// Cuts all connections right before or after the release. Returns the time until the waiter has the lock.
 async fn hand_over_times(nodes: usize, is_before: bool) -> Vec<Duration> {
     const ROUNDS: usize = 15;
@@ -73,18 +67,18 @@ async fn hand_over_times(nodes: usize, is_before: bool) -> Vec<Duration> {
     for round in 0..ROUNDS {
         let name = &format!("round-{round}");
         let guard = routes.hold(name).await;
-        let wait = routes.wait(name);
+        let wait = routes.wait(name, PATIENTLY);
         let cut = || routes.proxies.iter().for_each(Proxy::reset);
         if is_before {
             cut();
         }
-        let released = std::time::Instant::now();
+        let released = Stopwatch::start();
         guard.unlock().await.unwrap();
         if !is_before {
             cut();
         }
         let guard = timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
-        delays.push(released.elapsed());
+        delays.push(released.net());
         assert!(guard.is_valid());
         // Dropped, not unlocked: after a cut, `unlock` may fail.
         drop(guard);
@@ -182,7 +176,7 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
     for nodes in [1, 3] {
         let routes = Routes::open(nodes).await;
         let guard = routes.hold("name").await;
-        let wait = routes.wait("name");
+        let wait = routes.wait("name", PATIENTLY);
         let began = SystemClock.now();
         routes.proxies.iter().for_each(Proxy::black_hole);
         // The release falls into the outage. The outage ends early enough for the client to reconnect before
@@ -199,7 +193,7 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         let guard = guard.unwrap_or_else(|error| panic!("{took:?} after an outage of {outage:?}: {error}"));
         assert!(guard.is_valid());
         assert!(took <= EXPIRY + MARGIN, "{nodes} nodes: the waiter had the lock {took:?} after the outage");
-        unlock_in_haste(guard).await;
+        drop(guard);
         wait_until_empty(&routes.servers, DEADLINE);
     }
 }
@@ -209,17 +203,17 @@ async fn an_unreachable_waiter_blocks_others_for_one_expiry_at_most() {
     for nodes in [1, 3] {
         let routes = Routes::open(nodes).await;
         let guard = routes.hold("name").await;
-        let wait = routes.wait("name");
+        let wait = routes.wait("name", PATIENTLY);
         // The clocks that tickets come from agree to within milliseconds.
         tokio::time::sleep(Duration::from_millis(50)).await;
         let mutex = routes.holder.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
         let other = tokio::spawn(async move { mutex.lock().await });
         routes.until_in_queue("name", 2);
         routes.proxies.iter().for_each(Proxy::black_hole);
-        let released = std::time::Instant::now();
+        let released = Stopwatch::start();
         guard.unlock().await.unwrap();
         let guard = timeout(DEADLINE, other).await.expect("the waiter gets the lock").unwrap().unwrap();
-        let took = released.elapsed();
+        let took = released.net();
         println!("{nodes} nodes: the second waiter had the lock after {took:?}");
         assert!(took <= EXPIRY + MARGIN, "{nodes} nodes: the second waiter had the lock after {took:?}");
         routes.proxies.iter().for_each(Proxy::pass);
@@ -238,7 +232,7 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             let _guard = routes.hold("name").await;
             // The outage counts from when the first failed request was sent, which may be before the fault.
             let (stalls, began) = (Stopwatch::start(), std::time::Instant::now());
-            let wait = routes.wait("name");
+            let wait = routes.wait("name", Wait::forever());
             routes.proxies[nodes - cut..].iter().for_each(fault);
             let locked = timeout(DEADLINE, wait).await;
             let took = began.elapsed();
@@ -312,18 +306,14 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
             }));
             wait_until("the waiter is in the queue", DEADLINE, || server.waiting(&name) == number + 1);
         }
-        let released = std::time::Instant::now();
+        let released = Stopwatch::start();
         guard.unlock().await.unwrap();
         for wait in waits {
             timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap();
         }
-        println!("round {round}: all waiters had the lock after {:?}", released.elapsed());
+        println!("round {round}: all waiters had the lock after {:?}", released.net());
         assert_eq!(*order.lock().unwrap(), [0, 1, 2]);
-        assert!(
-            released.elapsed() <= EXPIRY + MARGIN,
-            "the waiters must ask often: {:?}",
-            released.elapsed()
-        );
+        assert!(released.net() <= EXPIRY + MARGIN, "the waiters must ask often: {:?}", released.net());
     }
     wait_until_empty(std::slice::from_ref(&server), DEADLINE);
 }

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::timing::{RENEWED, await_renewals};
-use crate::support::{DEADLINE, assert_contains, connect, connect_to};
+use crate::support::timing::{RENEWED, assert_done_after, await_renewals};
+use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{LostSignal, Redsync};
@@ -25,22 +25,16 @@ fn runtimes() -> [Runtime; 2] {
     ]
 }
 
-/// Does what `#[tokio::main]` does.
-fn as_main(runtime: Runtime, main: impl Future<Output = ()>) {
-    runtime.block_on(main);
-    drop(runtime);
-}
-
 #[test]
 fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
     for runtime in runtimes() {
         let servers = servers(3);
 
-        as_main(runtime, async {
+        runtime.block_on(async {
             let _guard = connect(&servers).await.mutex("name").fail_fast(false).lock().await.unwrap();
         });
 
-        assert!(servers.iter().all(|server| server.get("name").is_none()));
+        assert_done_after(|| drop(runtime), || keys_on(&servers).is_empty());
     }
 }
 
@@ -51,14 +45,14 @@ fn a_set_and_a_permit_dropped_at_the_end_of_main_are_released() {
         let names: Vec<_> = (0..100).map(|number| format!("name {number}")).collect();
         let mut keys = names.clone();
 
-        as_main(runtime, async {
+        runtime.block_on(async {
             let redsync = connect_to(&server).await;
             let _set = redsync.lock_all(names).lock().await.unwrap();
             let permits = redsync.semaphore("pool", 2).acquire().await.unwrap().into_guards();
             keys.extend(permits.iter().map(|guard| guard.name().to_string()));
         });
 
-        assert_eq!(keys.iter().find(|key| server.get(key).is_some()), None);
+        assert_done_after(|| drop(runtime), || !server.keys().iter().any(|key| keys.contains(key)));
     }
 }
 
@@ -67,12 +61,12 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
     for runtime in runtimes() {
         let server = RedisServer::start();
 
-        as_main(runtime, async {
+        runtime.block_on(async {
             let mutex = connect_to(&server).await.mutex("name").hold_at_least(MINUTE);
             let _guard = mutex.lock().await.unwrap();
         });
 
-        assert!(server.pttl("name") > 30_000);
+        assert_done_after(|| drop(runtime), || server.pttl("name") > 30_000);
     }
 }
 
@@ -82,7 +76,7 @@ fn a_release_that_fails_just_before_the_end_is_sent_again() {
         let node = Scripted::new();
         let mutex = Redsync::new(node.clone()).unwrap().mutex("name").expiry(MINUTE);
 
-        as_main(runtime, async {
+        runtime.block_on(async {
             node.disconnects(&[Kind::Release]);
             drop(mutex.lock().await.unwrap());
             while node.count(Kind::Release) < 2 {
@@ -92,7 +86,8 @@ fn a_release_that_fails_just_before_the_end_is_sent_again() {
         });
 
         let [another, _] = runtimes();
-        assert!(another.block_on(async { mutex.try_lock().await.unwrap().is_some() }));
+        let is_free = || another.block_on(async { mutex.try_lock().await.unwrap().is_some() });
+        assert_done_after(|| drop(runtime), is_free);
     }
 }
 

@@ -32,7 +32,7 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_request_reaches_all_readers() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
     let lock = redsync.rw_mutex("prices");

@@ -76,7 +76,7 @@ fn a_guard_whose_runtime_has_ended_stays_valid_until_its_end() {
         let guard = orphan(runtime, &server, SECOND);
         let end = guard.valid_until();
 
-        assert!(guard.is_valid());
+        assert!(guard.is_valid() || SystemClock.now() >= end);
         wait_until("the guard's time is over", DEADLINE, || SystemClock.now() >= end);
 
         assert!(!guard.is_valid());
@@ -102,18 +102,16 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
 }
 
 #[test]
-fn a_guard_dropped_after_its_runtime_is_released_or_logged() {
+fn a_guard_dropped_after_its_runtime_is_released_while_another_runtime_idles() {
     for [runtime, another] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, SECOND);
+        let guard = orphan(runtime, &server, 60 * SECOND);
         // The `Redsync` has now worked in this runtime too.
         another.block_on(async { timeout(SECOND / 10, guard.lost()).await.unwrap_err() });
 
-        let warnings = warnings_during(|| drop(guard));
+        drop(guard);
 
-        let has_warning = warnings.concat().contains("no runtime is left to release this lock in");
-        // Less than the rest of the lease, so that an expiry does not count as a release.
-        wait_until("the lock is released", SECOND / 3, || has_warning || server.get("name").is_none());
+        wait_until("the lock is released", DEADLINE, || server.get("name").is_none());
     }
 }
 

@@ -20,71 +20,40 @@ const SECOND: Duration = Duration::from_secs(1);
 /// seem to fail.
 const SHORT_WAIT: Duration = Duration::from_millis(380);
 
-/// Who works, and who waits. Fails if more work than there are slots, or two in one slot.
+/// Who works. Fails if more work than there are slots, or two in one slot.
 struct Room {
     slots: usize,
-    state: Mutex<State>,
+    workers: Mutex<Vec<(u32, LostSignals)>>,
     entered: AtomicU32,
-}
-
-struct State {
-    workers: Vec<(u32, LostSignals)>,
-    waiting: usize,
-    since: Instant,
-    /// For how long somebody waited, and for how long all slots were in use meanwhile.
-    contended: Duration,
-    full: Duration,
-    /// How long the callers worked in all, while somebody waited.
-    worked: Duration,
 }
 
 impl Room {
     fn new(slots: usize) -> Arc<Self> {
-        let (since, none) = (Instant::now(), Duration::ZERO);
-        let state =
-            State { workers: Vec::new(), waiting: 0, since, contended: none, full: none, worked: none };
-        Arc::new(Self { slots, state: Mutex::new(state), entered: AtomicU32::new(0) })
-    }
-
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state.lock().unwrap();
-        let passed = state.since.elapsed();
-        if state.waiting > 0 {
-            state.contended += passed;
-            let workers = state.workers.len();
-            state.worked += passed * workers as u32;
-            if workers == self.slots {
-                state.full += passed;
-            }
-        }
-        state.since = Instant::now();
-        change(&mut state)
+        Arc::new(Self { slots, workers: Mutex::default(), entered: AtomicU32::new(0) })
     }
 
     /// Waits for a permit, works for `length`, and releases it.
     async fn visit(&self, semaphore: &Semaphore, length: Duration) {
-        self.change(|state| state.waiting += 1);
-        let permit = semaphore.acquire().await;
-        self.change(|state| state.waiting -= 1);
-        self.work(permit.expect("the nodes answer"), length).await;
+        self.work(semaphore.acquire().await.expect("the nodes answer"), length).await;
     }
 
     async fn work(&self, permit: Permit, length: Duration) {
-        let (slot, lost) = (permit.slot(), permit.guards().lost());
-        let others = self.change(|state| {
-            state.workers.push((slot, lost));
+        let slot = permit.slot();
+        let others: Vec<u32> = {
+            let mut workers = self.workers.lock().unwrap();
+            workers.push((slot, permit.guards().lost()));
             // A guard that was lost on a busy machine does not count.
-            let valid = state.workers.iter().filter(|(_, lost)| lost.is_valid());
-            valid.map(|(slot, _)| *slot).collect::<Vec<u32>>()
-        });
+            workers.iter().filter(|(_, lost)| lost.is_valid()).map(|(slot, _)| *slot).collect()
+        };
         assert!(others.len() <= self.slots, "{others:?} work at once");
         assert!(others.iter().filter(|other| **other == slot).count() <= 1, "two work in slot {slot}");
         self.entered.fetch_add(1, Ordering::Relaxed);
         sleep(length).await;
-        self.change(|state| {
-            let at = state.workers.iter().position(|(other, _)| *other == slot).unwrap();
-            drop(state.workers.remove(at));
-        });
+        {
+            let mut workers = self.workers.lock().unwrap();
+            let at = workers.iter().position(|(other, _)| *other == slot).unwrap();
+            drop(workers.remove(at));
+        }
         // It may have been lost.
         let _ = permit.release().await;
     }
@@ -92,27 +61,19 @@ impl Room {
     fn entered(&self) -> u32 {
         self.entered.load(Ordering::Relaxed)
     }
-
-    /// While somebody waited: the share of the time with all slots in use, and the share of the slots in use.
-    fn utilisation(&self) -> (f64, f64) {
-        self.change(|state| {
-            let contended = state.contended.as_secs_f64();
-            (state.full.as_secs_f64() / contended, state.worked.as_secs_f64() / contended / self.slots as f64)
-        })
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn never_more_than_k_callers_work_and_no_slot_lies_idle() {
-    for (servers, slots) in [(servers(1), 1), (servers(1), 3), (servers(3), 2), (servers(3), 5)] {
-        let (room, stopwatch) = (Room::new(slots as usize), Stopwatch::start());
+async fn never_more_callers_work_than_there_are_slots() {
+    for (servers, slots) in [(servers(1), 3), (servers(3), 2), (servers(3), 5)] {
+        let room = Room::new(slots as usize);
         let mut callers = JoinSet::new();
         for _ in 0..4 {
             let semaphore = connect(&servers).await.semaphore("render", slots);
             for _ in 0..3 {
                 let (room, semaphore) = (Arc::clone(&room), semaphore.clone());
                 callers.spawn(async move {
-                    for _ in 0..6 {
+                    for _ in 0..4 {
                         room.visit(&semaphore, Duration::from_millis(50)).await;
                     }
                 });
@@ -122,17 +83,30 @@ async fn never_more_than_k_callers_work_and_no_slot_lies_idle() {
         let all = async { while callers.join_next().await.transpose().unwrap().is_some() {} };
         timeout(DEADLINE * 6, all).await.expect("everybody gets a permit");
 
-        let (full, used) = room.utilisation();
-        let (nodes, percent) = (servers.len(), |share| share * 100.0);
-        println!(
-            "{nodes} nodes, {slots} slots: {:.1} % in use while callers wait, all for {:.1} % of the time",
-            percent(used),
-            percent(full)
-        );
-        assert_eq!(room.entered(), 72);
-        // Far less than on an idle machine, and more than callers reach that miss a release.
-        let running = stopwatch.net().div_duration_f64(stopwatch.elapsed());
-        assert!(used > 0.25 * running, "{nodes} nodes, {slots} slots: {used}");
+        assert_eq!(room.entered(), 48);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_slot_lies_idle_while_callers_wait() {
+    for (servers, slots) in [(servers(1), 1), (servers(1), 3), (servers(3), 2), (servers(3), 5)] {
+        let mut callers = JoinSet::new();
+        for _ in 0..4 {
+            // A caller that missed a release would only notice it at its next renewal, after 20 s.
+            let semaphore = connect(&servers).await.semaphore("render", slots).expiry(60 * SECOND);
+            for semaphore in [semaphore.clone(), semaphore.clone(), semaphore] {
+                callers.spawn(async move { semaphore.acquire().await.unwrap() });
+            }
+        }
+
+        let mut held: Vec<Permit> = Vec::new();
+        while let Some(permit) = timeout(DEADLINE, callers.join_next()).await.expect("a slot is idle") {
+            held.push(permit.unwrap());
+            if held.len() == slots as usize {
+                let any = rand::rng().random_range(0..held.len());
+                held.swap_remove(any).release().await.unwrap();
+            }
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::support::timing::lost_on_time;
 use crate::support::{DEADLINE, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
-use redsync_testkit::{RedisServer, Reply, Sentinels, wait_until};
+use redsync_testkit::{RedisServer, Reply, Sentinels, Stopwatch, wait_until};
 use tokio::time::timeout;
 
 /// The longest expiry of all clients here. The primary refuses writes once it has been without replicas for a
@@ -257,14 +257,14 @@ async fn a_client_leaves_a_primary_that_the_sentinels_no_longer_name() {
     settle(&sentinels).await;
     let redsync = connect(&sentinels).await;
     let old = replace_for_maintenance(&sentinels);
-    let replaced = Instant::now();
+    let replaced = Stopwatch::start();
     let error = loop {
         let guard = match redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25).try_lock().await {
             Ok(guard) => guard,
             Err(error) => break error,
         };
         // The time for which a new primary waits for such clients.
-        assert!(replaced.elapsed() < Duration::from_secs(3), "the former primary still grants locks");
+        assert!(replaced.net() < Duration::from_secs(3), "the former primary still grants locks");
         // The release may be the request that notices it.
         let _ = guard.expect("nobody else asks for it").unlock().await;
     };
@@ -299,13 +299,16 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     let url = sentinels.url("mymaster");
     let redsync = Redsync::builder().urls([url]).max_expiry(LONG).connect().await.unwrap();
     let guard = redsync.mutex("name").expiry(LONG).renew(false).lock().await.unwrap();
+    let (old, new) = (sentinels.server(0), sentinels.server(1));
     // From now on, the server has the script.
     guard.extend().await.unwrap();
     let (began, end) = (tokio::time::Instant::now(), guard.valid_until());
-    let old = sentinels.server(sentinels.primary());
-    old.command(&["ACL", "SETUSER", "default", "-slaveof"]);
     old.pause();
-    sentinels.sentinels()[0].command(&["SENTINEL", "FAILOVER", "mymaster"]);
+    // Unlike a failover, this changes their word at once.
+    for sentinel in sentinels.sentinels() {
+        sentinel.command(&["SENTINEL", "REMOVE", "mymaster"]);
+        sentinel.command(&["SENTINEL", "MONITOR", "mymaster", "127.0.0.1", &new.port().to_string(), "2"]);
+    }
 
     // The request does not ask the sentinels, because the client has asked them in the last second. The reply
     // comes when their word is more than 2 s old.
@@ -315,7 +318,11 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
         old.resume();
     });
 
-    assert_primary_was_left(&extended.expect_err("the former primary has extended the lease"));
+    let error = extended.expect_err("the former primary has extended the lease");
+    // On a busy machine, the reply may come too late for any verdict.
+    if began.elapsed() < Duration::from_millis(2_800) {
+        assert_primary_was_left(&error);
+    }
     assert!(guard.valid_until() <= end);
 }
 

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use redsync::Mutex;
 use redsync_testkit::{Proxy, RedisServer, servers};
 
-use crate::support::{median, over, timed};
+use crate::support::{assert_near_floor, over, timed};
 
 /// How long a request may take here, which is the most that the library allows.
 const TIME_OUT: Duration = Duration::from_secs(2);
@@ -16,17 +17,21 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     let proxies: Vec<Proxy> = servers.iter().map(Proxy::before).collect();
     let mutex = over(proxies.iter().map(Proxy::url)).mutex("name").expiry(20 * TIME_OUT);
     mutex.clone().fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
+    let healthy = over(proxies[2..].iter().map(Proxy::url)).mutex("other");
     servers.iter().zip(&proxies).take(2).for_each(|(server, proxy)| out_of_order(server, proxy));
 
-    let mut times = Vec::new();
-    for _ in 0..50 {
-        let (took, ()) = timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
-        assert!(took < TIME_OUT / 3, "a pair took {took:?}");
+    let pair =
+        async |mutex: &Mutex| timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await.0;
+    let (mut times, mut floors) = (Vec::new(), Vec::new());
+    for _ in 0..30 {
+        floors.push(pair(&healthy).await);
+        let took = pair(&mutex).await;
+        assert!(took < TIME_OUT / 2, "a pair took {took:?}");
         times.push(took);
     }
 
     // The shortest wait for a node: that for a new connection.
-    assert!(median(times.clone()) < Duration::from_millis(30), "{times:?}");
+    assert_near_floor(times, floors, Duration::from_millis(30));
 }
 
 #[tokio::test(flavor = "multi_thread")]

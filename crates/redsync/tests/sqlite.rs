@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, median, timed};
+use crate::support::{DEADLINE, assert_contains, assert_near_floor, timed};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
@@ -134,8 +134,10 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
-    let mut took = Vec::new();
+    let (mut took, mut floors) = (Vec::new(), Vec::new());
     for _ in 0..20 {
+        floors
+            .push(timed(async { ours.mutex("other").lock().await.unwrap().unlock().await.unwrap() }).await.0);
         let holder = ours.mutex("name").lock().await.unwrap();
         let waiter = queue_up(&theirs, &path);
         // Long enough that the waiter polls the file at its longest interval.
@@ -148,8 +150,7 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
         took.push(taken);
         guard.unlock().await.unwrap();
     }
-    let median = median(took);
-    assert!(median < Duration::from_millis(25), "{median:?}");
+    assert_near_floor(took, floors, Duration::from_millis(25));
 }
 
 #[tokio::test(flavor = "multi_thread")]

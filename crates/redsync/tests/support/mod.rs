@@ -17,7 +17,7 @@ pub(crate) mod workers;
 use std::error::Error;
 use std::time::Duration;
 
-use redsync::{Mutex, Redsync, Wait};
+use redsync::{LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, wait_until};
 
 /// How long a test waits for an event on a busy machine.
@@ -33,8 +33,14 @@ pub(crate) async fn connect(servers: &[RedisServer]) -> Redsync {
 
 /// Returns a [`Redsync`] for `urls` with the restart guard off. It has not connected yet.
 pub(crate) fn over(urls: impl IntoIterator<Item = String>) -> Redsync {
-    let builder = Redsync::builder().restart_guard(false);
+    let builder = Redsync::builder().restart_guard(false).lock_options(patient());
     builder.urls(urls).build().expect("the URLs are valid")
+}
+
+/// Options for a test that is not about time-outs. A request may take a quarter of the expiry, which is 2 s
+/// by default, so that a busy machine does not fail it.
+pub(crate) fn patient() -> LockOptions {
+    LockOptions::new().timeout_factor(0.25)
 }
 
 /// Connects a new [`Redsync`] to one server.
@@ -95,6 +101,14 @@ pub(crate) struct Took {
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join("\n  caused by: ")
+}
+
+/// Fails if the median of `times` exceeds three times that of `floors` by `margin`. A floor is the time of
+/// similar work without the wait in question, taken in turn with it. So a slow machine raises both.
+#[track_caller]
+pub(crate) fn assert_near_floor(times: Vec<Duration>, floors: Vec<Duration>, margin: Duration) {
+    let (time, floor) = (median(times), median(floors));
+    assert!(time < 3 * floor + margin, "{time:?}, with a floor of {floor:?}");
 }
 
 /// Returns the median.

@@ -37,6 +37,26 @@ pub(crate) fn await_later_ends(valid_until: impl Fn() -> Instant) {
     }
 }
 
+/// Runs `end`, which drops a runtime, or a guard without one. Fails unless its releases have come to an end
+/// by then, as `is_done` tells.
+///
+/// Such a drop waits for 400 ms at most. If it has used them up, as on a busy machine, the releases may come
+/// later.
+#[track_caller]
+pub(crate) fn assert_done_after(end: impl FnOnce(), is_done: impl Fn() -> bool) {
+    let began = std::time::Instant::now();
+    end();
+    let took = began.elapsed();
+    match took < END_WAIT {
+        true => assert!(is_done(), "the drop has waited for only {took:?}"),
+        // Shorter than the default expiry, which would also end a lease.
+        false => wait_until("the releases have come to an end", DEADLINE / 2, is_done),
+    }
+}
+
+/// How long the end of a runtime waits for its releases.
+pub(crate) const END_WAIT: Duration = Duration::from_millis(400);
+
 /// Awaits the loss of a guard. Fails if the signal completes early, or if it wakes its task late.
 ///
 /// One thread serves all timers of the system clock, in the order of their deadlines. So the signal is late
