@@ -7,7 +7,8 @@ use redsync::{ErrorKind, LockOptions, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers};
 use tokio::time::sleep;
 
-use crate::support::{over, timed};
+use crate::support::scripted::{Kind, Scripted};
+use crate::support::{DEFAULT_FACTOR, over, timed};
 
 /// A client that needs 1.5 s for its first connection. A request may take 400 ms.
 fn slow_to_connect(server: &RedisServer) -> Redsync {
@@ -104,6 +105,17 @@ async fn a_try_on_a_forgotten_connection_goes_on_if_another_request_has_replaced
     tokio::join!(try_beside("try"), try_beside("release"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_try_that_times_out_on_a_connection_that_stays_is_not_repeated() {
+    let node = Scripted::new();
+    let mutex = Redsync::new(node.clone()).unwrap().mutex("name");
+    node.hangs(&[Kind::Acquire]);
+
+    assert_eq!(mutex.try_lock().await.unwrap_err().kind(), ErrorKind::NoQuorum);
+
+    assert_eq!(node.count(Kind::Acquire), 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_try_waits_for_a_new_connection_that_is_slower_than_the_forgotten_one() {
     let server = RedisServer::start();
@@ -124,7 +136,7 @@ async fn a_try_on_a_known_server_that_hangs_does_not_wait_for_the_time_out_of_co
     // After a second, a connection counts as idle, so the try replaces it.
     sleep(Duration::from_millis(1_200)).await;
     server.pause();
-    let (took, tried) = timed(mutex.timeout_factor(0.05).try_lock()).await;
+    let (took, tried) = timed(mutex.timeout_factor(DEFAULT_FACTOR).try_lock()).await;
     assert_eq!(tried.unwrap_err().kind(), ErrorKind::NoQuorum);
     assert!(took < Duration::from_millis(2_500), "{took:?}");
 }

@@ -119,7 +119,7 @@ impl Engine {
             let has_new_connection = |label: &str| {
                 let mut paces = self.nodes.iter().zip(&self.paces);
                 let waited = self.clock.now().saturating_since(sent);
-                paces.any(|(node, pace)| pace.since_last_step() < waited && node.to_string() == label)
+                paces.any(|(node, pace)| pace.has_connected_within(waited) && node.to_string() == label)
             };
             return nodes.iter().any(|node| match node {
                 NodeError::Failed { source, .. } => source.kind() == FaultKind::Disconnected,

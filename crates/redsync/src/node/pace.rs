@@ -18,6 +18,7 @@ pub(crate) struct Pace {
     /// In microseconds, and at least 1. Zero before the first reply.
     last_reply: AtomicU64,
     last_step: Mutex<Option<Instant>>,
+    last_connection: Mutex<Option<Instant>>,
 }
 
 tokio::task_local! {
@@ -49,6 +50,16 @@ impl Pace {
             *pace.last_step.lock() = Some(Instant::now());
         }
         Ok(answer)
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn record_connection(&self) {
+        *self.last_connection.lock() = Some(Instant::now());
+    }
+
+    /// True if the node has opened a connection in the last `time`.
+    pub(crate) fn has_connected_within(&self, time: Duration) -> bool {
+        self.last_connection.lock().is_some_and(|at| at.elapsed() < time)
     }
 
     pub(crate) fn record_reply(&self, took: Duration) {

@@ -39,9 +39,12 @@ pub(crate) fn over(urls: impl IntoIterator<Item = String>) -> Redsync {
 
 /// Options for a test that is not about time-outs. A request may take a quarter of the expiry, which is 2 s
 /// by default, so that a busy machine does not fail it.
-pub(crate) fn patient() -> LockOptions {
+fn patient() -> LockOptions {
     LockOptions::new().timeout_factor(0.25)
 }
+
+/// The library's own time-out factor, for a test in which requests must time out: after 400 ms by default.
+pub(crate) const DEFAULT_FACTOR: f64 = 0.05;
 
 /// Connects a new [`Redsync`] to one server.
 pub(crate) async fn connect_to(server: &RedisServer) -> Redsync {

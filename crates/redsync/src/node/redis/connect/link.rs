@@ -122,8 +122,8 @@ pub(crate) struct Shared {
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
-    /// The pace of the engine that last asked for a connection. Later connections report to it too, also
-    /// those that a release or a waiter opens.
+    /// The engine's pace for this node. It learns of each new connection, also of one that a release or a
+    /// waiter opens outside of its scope.
     pace: Mutex<Option<Arc<Pace>>>,
     is_reported: bool,
 }
@@ -255,9 +255,10 @@ impl Link {
                         *state =
                             State::Connecting { done: done.clone(), failed: failed.clone(), since, runtime };
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
-                        let mut pace = self.shared.pace.lock();
-                        *pace = Pace::current().or(pace.take());
-                        tokio::spawn(Pace::scope(pace.clone(), connecting));
+                        if let Some(pace) = Pace::current() {
+                            *self.shared.pace.lock() = Some(pace);
+                        }
+                        tokio::spawn(Pace::scope(Pace::current(), connecting));
                         (done, failed)
                     }
                 }
@@ -551,6 +552,7 @@ impl Shared {
                 Ok(Dialled { connection, server_info, .. }) => {
                     self.history.record(server_info.clone());
                     self.was_genuine.store(connection.capabilities.is_genuine, Ordering::Relaxed);
+                    self.pace.lock().iter().for_each(|pace| pace.record_connection());
                     State::Up(Arc::clone(connection))
                 }
                 Err(fault) => down(fault.clone(), failures),
