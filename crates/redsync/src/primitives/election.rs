@@ -43,8 +43,8 @@ use crate::redsync::Redsync;
 ///
 /// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the
 /// same options. Do not use the name for other work: its holder would count as the leader. If the client has
-/// a default [`wait`](crate::Builder::lock_options), a campaign fails at that limit. To campaign for as long
-/// as it takes, give the election [`Wait::forever`](crate::Wait::forever).
+/// a default [`wait`](crate::Builder::lock_options), a campaign fails at that limit. To lift it, give the
+/// election [`Wait::forever`](crate::Wait::forever).
 ///
 /// **Do not** elect a leader to divide work: take a lock for each part instead.
 ///

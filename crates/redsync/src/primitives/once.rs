@@ -34,9 +34,9 @@ use crate::wait::{TryLimit, Wait};
 /// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a
 /// schedule.
 ///
-/// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them gets the
-/// [`Turn`] and works. The others wait until it is done, and then get `None`. If it crashes or fails, the
-/// next one gets the turn. With a schedule, `repeat` makes these calls for you.
+/// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them does the
+/// work. The others wait until it is done, and then get `None`. If it crashes or fails, the next one does it.
+/// A service needs no cron: for a job with a schedule, `Once::repeat` is a loop that calls it at each time.
 ///
 /// ```
 /// # #[cfg(feature = "schedule")]
@@ -52,8 +52,8 @@ use crate::wait::{TryLimit, Wait};
 /// ```
 ///
 /// **How long the others wait.** With a schedule, until its next time. With a period, for as long as the work
-/// takes. [`wait`](Once::wait) sets another limit. If you spawn a caller in each period, limit it to the
-/// period, so that callers do not pile up while the job fails.
+/// takes. A duration as the [`wait`](Once::wait), of the job or of its client, replaces that. If you spawn a
+/// caller in each period, limit it to the period, so that callers do not pile up while the job fails.
 ///
 /// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No
 /// clock has to be right. All callers must use the same period: the shortest gap between two planned runs.
