@@ -4,8 +4,8 @@
 //! machine nothing is taken off. The larger of two measures counts:
 //!
 //! * One thread of the process sleeps in short ticks, and adds up how late it wakes.
-//! * Linux tells for how long the measuring thread has waited for a processor. That also shows a slow
-//!   computation, which the ticks miss because the scheduler prefers a thread that mostly sleeps.
+//! * Linux tells for how long the measuring thread has waited for a processor. The ticks miss much of
+//!   that, because the scheduler prefers a thread that mostly sleeps.
 
 use std::fs;
 use std::sync::{LazyLock, Mutex};

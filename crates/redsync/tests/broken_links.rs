@@ -84,7 +84,9 @@ async fn assert_replaced_after_two_time_outs(route: &Route) {
     for _ in 0..2 {
         try_once(&route.redsync).await.1.expect_err("the connection is broken");
     }
+    let began = Stopwatch::start();
     wait_until("the connection is replaced", DEADLINE, || route.proxy.connections() > before);
+    assert!(began.net() < SHORT_DEADLINE, "it took a further time-out: {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,18 +132,18 @@ async fn release_retries_of_a_broken_attempt_stop_at_its_expiry() {
     let (took, is_done) = timed(route.redsync.drain(DEADLINE)).await;
 
     assert!(is_done);
-    assert!(took < EXPIRY + Duration::from_secs(1), "{took:?}");
+    assert!(took < EXPIRY + Duration::from_millis(600), "{took:?}");
 }
 
-/// Fails if one of eight consecutive callers waits for as long as two answers may take.
+/// Fails if one of eight consecutive callers waits longer than for an answer.
 async fn assert_callers_wait_one_answer_at_most(redsync: &Redsync) {
-    let deadline = Duration::from_secs(1);
+    let (deadline, tolerance) = (Duration::from_secs(1), Duration::from_millis(800));
     for number in 1..=8 {
         let (took, result) = try_within(redsync, deadline).await;
         result.expect_err("the server is down");
         // The first caller finds that the connection is dead, and waits half as long for a new one.
         let for_connecting = if number == 1 { deadline / 2 } else { Duration::ZERO };
-        assert!(took < 2 * deadline + for_connecting, "caller {number} took {took:?}");
+        assert!(took < deadline + for_connecting + tolerance, "caller {number} took {took:?}");
     }
 }
 

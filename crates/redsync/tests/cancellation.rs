@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{END_WAIT, assert_done_after};
 use crate::support::warnings::warnings_during;
-use crate::support::{DEADLINE, both_ways, connect, connect_to, keys_on, over, wait_until_empty};
+use crate::support::{
+    DEADLINE, DEFAULT_FACTOR, both_ways, connect, connect_to, keys_on, over, wait_until_empty,
+};
 use redsync::node::MemoryNode;
 use redsync::{Guard, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
@@ -222,7 +224,9 @@ async fn the_client_releases_a_late_grant_of_a_hung_server() {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
-        let abandoned = within(redsync.mutex("name").lock(), Duration::from_millis(20)).await;
+        let abandoned =
+            within(redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock(), Duration::from_millis(20))
+                .await;
         assert!(abandoned.is_none());
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
@@ -294,7 +298,7 @@ async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
         let held = holder.mutex("name").lock().await.unwrap();
         wait_until("every server has the key", DEADLINE, || keys_on(&servers).len() == 3);
         servers[2].pause();
-        let mutex = redsync.mutex("name");
+        let mutex = redsync.mutex("name").timeout_factor(DEFAULT_FACTOR);
         let waiting = tokio::spawn(async move { mutex.lock().await });
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
@@ -311,7 +315,7 @@ async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
         let servers = servers(3);
         let redsync = connect_to_all(&servers).await;
         servers[2].pause();
-        let guard = redsync.mutex("name").lock().await.unwrap();
+        let guard = redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock().await.unwrap();
         guard.unlock().await.unwrap();
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
@@ -328,7 +332,7 @@ async fn the_client_releases_a_late_grant_of_a_dropped_guard() {
     let servers = servers(3);
     let redsync = connect_to_all(&servers).await;
     servers[2].pause();
-    drop(redsync.mutex("name").lock().await.unwrap());
+    drop(redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock().await.unwrap());
     // Longer than the deadline of the release.
     tokio::time::sleep(Duration::from_millis(1000)).await;
 

@@ -329,7 +329,7 @@ async fn a_resumed_server_votes_again() {
     // Enough unanswered requests that the client abandons the connection.
     let before = redsync.mutex("before").expiry(Duration::from_secs(1)).fail_fast(false);
     for _ in 0..4 {
-        // On a busy machine, the other servers may miss the deadline of 50 ms, too.
+        // On a busy machine, the other servers may miss the deadline of 250 ms, too.
         let _ = before.lock().await.unwrap().unlock().await;
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, over};
+use crate::support::{DEADLINE, DEFAULT_FACTOR, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
@@ -22,7 +22,7 @@ async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisSer
     let servers = servers(3);
     let proxies: Vec<Proxy> = servers.iter().map(Proxy::before).collect();
     let redsync = over(proxies.iter().map(Proxy::url));
-    let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(EXPIRY).timeout_factor(DEFAULT_FACTOR).lock().await.unwrap();
     // `lock` returns after two grants; the third may still be in flight.
     wait_until("every server has the key", DEADLINE, || {
         servers.iter().all(|server| server.get("name").is_some())

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::timing::{RENEWED, assert_done_after, await_renewals};
+use crate::support::timing::{END_WAIT, RENEWED, assert_done_after, await_renewals};
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
@@ -35,6 +35,23 @@ fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
         });
 
         assert_done_after(|| drop(runtime), || keys_on(&servers).is_empty());
+    }
+}
+
+#[test]
+fn the_end_of_main_waits_no_longer_than_its_releases_take() {
+    let end = |runtime: Runtime| {
+        let node = Scripted::new();
+        node.answers_after(&[Kind::Release], || tokio::time::sleep(Duration::from_millis(20)));
+        runtime.block_on(async { drop(Redsync::new(node).unwrap().mutex("name").lock().await.unwrap()) });
+        let began = Stopwatch::start();
+        drop(runtime);
+        began.elapsed()
+    };
+    for flavour in 0..2 {
+        // A busy machine only adds time.
+        let fastest = (0..10).flat_map(|_| runtimes().into_iter().nth(flavour)).map(end).min().unwrap();
+        assert!(fastest < END_WAIT, "{fastest:?}");
     }
 }
 

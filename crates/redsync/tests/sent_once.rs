@@ -5,7 +5,7 @@ use std::slice;
 use std::time::Duration;
 
 use crate::support::route::Route;
-use crate::support::{DEADLINE, connect_to, wait_until_empty};
+use crate::support::{DEADLINE, DEFAULT_FACTOR, connect_to, wait_until_empty};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{RedisServer, wait_until};
 use tokio::time::timeout;
@@ -91,7 +91,7 @@ async fn the_client_sends_each_request_once_when_replies_are_dropped() {
     for number in 0..REQUESTS {
         // With an expiry of 1 s, the request deadline is 50 ms.
         let mutex = route.redsync.mutex(format!("name {number}")).expiry(Duration::from_secs(1));
-        mutex.try_lock().await.expect_err("no reply comes");
+        mutex.timeout_factor(DEFAULT_FACTOR).try_lock().await.expect_err("no reply comes");
     }
     route.proxy.pass();
     settle(&route.redsync).await;

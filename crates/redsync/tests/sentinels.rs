@@ -313,6 +313,7 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     // The request does not ask the sentinels, because the client has asked them in the last second. The reply
     // comes when their word is more than 2 s old.
     tokio::time::sleep_until(began + Duration::from_millis(800)).await;
+    let stalls = Stopwatch::start();
     let (extended, ()) = tokio::join!(guard.extend(), async {
         tokio::time::sleep_until(began + Duration::from_millis(2_300)).await;
         old.resume();
@@ -320,7 +321,7 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
 
     let error = extended.expect_err("the former primary has extended the lease");
     // On a busy machine, the reply may come too late for any verdict.
-    if began.elapsed() < Duration::from_millis(2_800) {
+    if stalls.stalled() < Duration::from_millis(100) {
         assert_primary_was_left(&error);
     }
     assert!(guard.valid_until() <= end);

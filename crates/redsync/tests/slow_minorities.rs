@@ -26,7 +26,7 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     for _ in 0..30 {
         floors.push(pair(&healthy).await);
         let took = pair(&mutex).await;
-        assert!(took < TIME_OUT / 2, "a pair took {took:?}");
+        assert!(took < TIME_OUT / 3, "a pair took {took:?}");
         times.push(took);
     }
 
