@@ -22,23 +22,10 @@ async fn the_memory_node_keeps_the_contract_on_a_single_thread() {
     check(Arc::new(MemoryNode::new())).await.assert_ok();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_sqlite_node_keeps_the_contract() {
-    let directory = tempfile::tempdir().unwrap();
-    check(Arc::new(SqliteNode::new(directory.path().join("leases")))).await.assert_ok();
-}
-
 #[tokio::test]
 async fn the_sqlite_node_keeps_the_contract_on_a_single_thread() {
     let directory = tempfile::tempdir().unwrap();
     check(Arc::new(SqliteNode::new(directory.path().join("leases")))).await.assert_ok();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_redis_node_keeps_the_contract() {
-    let server = RedisServer::start();
-    let node = RedisNode::open(&server.url()).unwrap();
-    check(Arc::new(node)).await.assert_ok();
 }
 
 #[tokio::test]
@@ -70,7 +57,7 @@ async fn the_redis_node_keeps_the_contract_on_servers_without_set_nx_get() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_leaves_only_counters_that_expire_within_a_minute() {
+async fn the_redis_node_keeps_the_contract_and_the_suite_leaves_only_short_lived_counters() {
     let server = RedisServer::start();
     let node = RedisNode::open(&server.url()).unwrap();
     let report = check(Arc::new(node)).await;
@@ -82,7 +69,7 @@ async fn the_suite_leaves_only_counters_that_expire_within_a_minute() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_suites_can_check_one_store_at_the_same_time() {
+async fn the_sqlite_node_keeps_the_contract_under_two_suites_at_the_same_time() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("leases");
     let (first, second) = (SqliteNode::new(&path), SqliteNode::new(&path));
