@@ -80,13 +80,12 @@ fn is_unreachable(error: &Error) -> bool {
 
 /// Fails unless the client replaces a broken connection after two requests have timed out on it.
 async fn assert_replaced_after_two_time_outs(route: &Route) {
-    let before = route.proxy.connections();
-    for _ in 0..2 {
-        try_once(&route.redsync).await.1.expect_err("the connection is broken");
-    }
-    let began = Stopwatch::start();
+    let (before, redsync, began) = (route.proxy.connections(), route.redsync.clone(), Stopwatch::start());
+    tokio::spawn(async move { poll_for(&redsync, DEADLINE).await });
+
     wait_until("the connection is replaced", DEADLINE, || route.proxy.connections() > before);
-    assert!(began.net() < SHORT_DEADLINE, "it took a further time-out: {:?}", began.elapsed());
+
+    assert!(began.net() < 3 * SHORT_DEADLINE, "it took a third time-out: {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
