@@ -479,7 +479,9 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
 
 /// Returns a guard whose runtime has ended.
 fn orphan(runtime: Runtime, server: &RedisServer) -> Guard {
-    runtime.block_on(async { connect_to(server).await.mutex("orders:42").lock().await.unwrap() })
+    let guard = runtime.block_on(async { connect_to(server).await.mutex("orders:42").lock().await.unwrap() });
+    drop(runtime);
+    guard
 }
 
 fn warnings_of_drop(guard: Guard) -> usize {
