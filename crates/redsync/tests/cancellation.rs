@@ -10,13 +10,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::timing::{END_WAIT, assert_done_after};
-use crate::support::warnings::warnings_during;
 use crate::support::{
     DEADLINE, DEFAULT_FACTOR, both_ways, connect, connect_to, keys_on, over, wait_until_empty,
 };
 use redsync::node::MemoryNode;
-use redsync::{Guard, Redsync, Wait};
+use redsync::{Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -475,42 +473,6 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
     let asked = node.count(Kind::Release);
     assert!((2..=50).contains(&asked), "{asked} release requests");
     assert!(took < EXPIRY / 2, "the runtime was blocked for {took:?}");
-}
-
-/// Returns a guard whose runtime has ended.
-fn orphan(runtime: Runtime, server: &RedisServer) -> Guard {
-    let guard = runtime.block_on(async { connect_to(server).await.mutex("orders:42").lock().await.unwrap() });
-    drop(runtime);
-    guard
-}
-
-fn warnings_of_drop(guard: Guard) -> usize {
-    in_time(move || warnings_during(|| drop(guard)).len())
-}
-
-#[test]
-fn a_guard_dropped_after_its_runtime_is_released() {
-    for runtime in runtimes() {
-        let server = RedisServer::start();
-        let guard = orphan(runtime, &server);
-        let end = || {
-            let began = Instant::now();
-            assert!(warnings_of_drop(guard) == 0 || began.elapsed() >= END_WAIT, "the drop warns");
-        };
-
-        assert_done_after(end, || server.get("orders:42").is_none());
-    }
-}
-
-#[test]
-fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
-    for runtime in runtimes() {
-        let server = RedisServer::start();
-        let guard = orphan(runtime, &server);
-        server.pause();
-
-        assert_eq!(warnings_of_drop(guard), 1);
-    }
 }
 
 #[test]

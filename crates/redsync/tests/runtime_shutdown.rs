@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::timing::{RENEWED, await_later_ends, await_renewals, lost_on_time};
+use crate::support::timing::{
+    END_WAIT, RENEWED, assert_done_after, await_later_ends, await_renewals, lost_on_time,
+};
 use crate::support::warnings::warnings_during;
 use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
@@ -99,6 +101,35 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
     let warnings = warnings_during(|| drop(runtime));
 
     assert!(warnings.concat().contains("the runtime that renewed guards has ended"), "{warnings:?}");
+}
+
+fn warnings_of_drop(guard: Guard) -> usize {
+    in_time(move || warnings_during(|| drop(guard)).len())
+}
+
+#[test]
+fn a_guard_dropped_after_its_runtime_is_released() {
+    for [runtime, _] in runtimes() {
+        let server = RedisServer::start();
+        let guard = orphan(runtime, &server, 60 * SECOND);
+        let end = || {
+            let began = Stopwatch::start();
+            assert!(warnings_of_drop(guard) == 0 || began.elapsed() >= END_WAIT, "the drop warns");
+        };
+
+        assert_done_after(end, || server.get("name").is_none());
+    }
+}
+
+#[test]
+fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
+    for [runtime, _] in runtimes() {
+        let server = RedisServer::start();
+        let guard = orphan(runtime, &server, 60 * SECOND);
+        server.pause();
+
+        assert_eq!(warnings_of_drop(guard), 1);
+    }
 }
 
 #[test]
