@@ -12,6 +12,7 @@ mod growth;
 mod hold;
 mod hung;
 mod load;
+mod overload;
 mod pairs;
 mod peers;
 mod plot;
@@ -72,13 +73,19 @@ enum Measurement {
     Peers(peers::Options),
     /// Many callers that want one lock: the gap between two holders, and the time that callers wait.
     Contend(contend::Options),
+    /// More callers than one lock can serve: its goodput as a percentage of its capacity.
+    Overload(overload::Options),
+    /// Goodput against the offered load, beside rslock and a plain SET NX, for a chart.
+    OverloadCurve(overload::CurveOptions),
+    /// Overload on three servers while one at a time restarts.
+    OverloadRestarts(overload::restarts::Options),
     /// Many guards at once: the cost of their renewal, and their memory.
     Hold(hold::Options),
     /// `redsync run` around a command that does nothing, beside flock.
     Command(command::Options),
     /// The command with hung nodes, beside the command with healthy nodes.
     HungCommand(hung::Options),
-    /// All of these in short form, in about 7 minutes.
+    /// The main measurements in short form, in about 12 minutes.
     All,
     /// Draw bar charts of JSON lines.
     Plot(plot::Options),
@@ -93,7 +100,7 @@ enum Runtime {
 }
 
 /// What `all` runs.
-const SHORT: [&str; 16] = [
+const SHORT: [&str; 18] = [
     // First, because it would reuse memory that other measurements have freed, and so measure too little.
     "hold --guards 20000 --expiry 10 --seconds 10",
     "pairs --rounds 15 --millis 100",
@@ -109,6 +116,8 @@ const SHORT: [&str; 16] = [
     "peers --rounds 3 --millis 400 --nodes 1,3",
     "contend --nodes 1,3 --waiters 16,1000 --hold 0 --acquisitions 2000 --seconds 10",
     "contend --nodes 1,3 --waiters 16 --hold 0 --acquisitions 2000 --seconds 10 --delay 1",
+    "overload",
+    "overload-curve",
     "command --times 100",
     "hung-command --times 10",
 ];
@@ -152,6 +161,9 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Growth(options) => growth::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,
         Measurement::Contend(options) => contend::measure(options, report).await,
+        Measurement::Overload(options) => overload::table(options, report).await,
+        Measurement::OverloadCurve(options) => overload::curve(options, report).await,
+        Measurement::OverloadRestarts(options) => overload::restarts::measure(*options, report).await,
         Measurement::Hold(options) => hold::measure(options, report).await,
         Measurement::Command(options) => command::measure(options, report),
         Measurement::HungCommand(options) => hung::measure(options, report),

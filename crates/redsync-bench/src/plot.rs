@@ -37,8 +37,9 @@ struct Chart {
 const PAIRS: &str = "Pairs of lock and unlock per second";
 const CLIENT: &str = "The client's processor time for a pair, µs";
 const GAP: &str = "From a release to the next holder's start, µs";
+const GOODPUT: &str = "Served calls, % of the lock's capacity";
 
-const CHARTS: [Chart; 8] = [
+const CHARTS: [Chart; 9] = [
     Chart::new(
         PAIRS,
         "pairs",
@@ -52,6 +53,7 @@ const CHARTS: [Chart; 8] = [
     Chart::new("99 % of all pairs take less, µs", "faulty", "p99_us", &["tasks"], &["nodes", "contestant"]),
     Chart::new(CLIENT, "scale", "cpu_us", &[], &["names", "tasks", "contestant"]),
     Chart::new(GAP, "contend", "gap_p50_us", &["nodes", "hold_ms", "delay_ms"], &["waiters", "contestant"]),
+    Chart::new(GOODPUT, "overload-curve", "goodput_percent", &["nodes", "clients"], &["load", "contestant"]),
     Chart::new("Time of the command, ms", "command", "median_ms", &[], &["contestant"]),
 ];
 

@@ -66,7 +66,12 @@ pub(crate) fn serve(options: &Options) -> Result<(), Box<dyn Error>> {
         writeln!(io::stdout(), "{}", listener.local_addr()?)?;
         thread::spawn(move || -> io::Result<()> {
             loop {
-                forward(listener.accept()?.0, TcpStream::connect(&server)?, delay)?;
+                let (client, _) = listener.accept()?;
+
+                // While the server is down, the client's connection is closed at once.
+                if let Ok(server) = TcpStream::connect(&server) {
+                    let _ = forward(client, server, delay);
+                }
             }
         });
     }
