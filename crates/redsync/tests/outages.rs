@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, DEFAULT_FACTOR, over};
+use crate::support::{DEADLINE, DEFAULT_FACTOR, connect, over};
 use redsync::clock::{Clock, SystemClock};
-use redsync::{Guard, Redsync};
+use redsync::node::MemoryNode;
+use redsync::{ErrorKind, Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 use tokio::time::timeout;
 
@@ -177,4 +178,116 @@ async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
 
     wait_until_repaired(&servers[1], &guard).await;
     assert!(guard.is_valid());
+}
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Takes a lock that only the test extends, and kills the first `killed` servers. Returns when the
+/// client has noticed that their connections are closed.
+async fn lock_and_kill(servers: &[RedisServer], killed: usize) -> (Redsync, Guard) {
+    let redsync = connect(servers).await;
+    let guard = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    assert!(redsync.drain(DEADLINE).await);
+
+    for server in &servers[..killed] {
+        server.kill();
+    }
+    redsync.inspect("name").await.unwrap();
+    (redsync, guard)
+}
+
+/// Starts an extension to two hours, and checks that it waits.
+async fn start_waiting_extension(guard: Guard) -> tokio::task::JoinHandle<Result<(), redsync::Error>> {
+    let extending = tokio::spawn(async move {
+        guard.extend_by(2 * HOUR).await?;
+        assert!(guard.remaining() > HOUR);
+        Ok(())
+    });
+
+    // Time for several tries.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert!(!extending.is_finished(), "{:?}", extending.await);
+    extending
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_outlasts_the_restart_of_a_durable_server() {
+    let servers = [RedisServer::builder().persistent().start()];
+    let (_redsync, guard) = lock_and_kill(&servers, 1).await;
+    let extending = start_waiting_extension(guard).await;
+
+    servers[0].restart();
+
+    extending.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_outlasts_the_restart_of_a_majority_and_reaches_the_other_server_once() {
+    let servers = [(); 3].map(|()| RedisServer::builder().persistent().start());
+    let (_redsync, guard) = lock_and_kill(&servers, 2).await;
+    let before = servers[2].command_count("pexpire");
+    let extending = start_waiting_extension(guard).await;
+    assert_eq!(servers[2].command_count("pexpire"), before, "nothing is sent without a majority");
+
+    servers[0].restart();
+
+    extending.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_waits_for_a_server_that_loads_its_data() {
+    let builder = RedisServer::builder().config("enable-debug-command", "yes");
+    let is_redis_6 = RedisServer::start().info("server").contains("redis_version:6.");
+    let servers = [if is_redis_6 { RedisServer::start() } else { builder.start() }];
+    let server = &servers[0];
+    let (_redsync, guard) = lock_and_kill(&servers, 0).await;
+    // Loading takes a second, in which the server answers once in 1,024 keys.
+    server.command(&["EVAL", "for n = 1, 10000 do redis.call('SET', 'key:' .. n, n) end", "0"]);
+    server.command(&["CONFIG", "SET", "key-load-delay", "50"]);
+    server.command(&["CONFIG", "SET", "loading-process-events-interval-bytes", "1024"]);
+
+    let extended = std::thread::scope(|scope| {
+        // Unlike a restart, this keeps the connection open, so the request itself is refused.
+        let reloading = scope.spawn(|| server.command(&["DEBUG", "RELOAD"]));
+        wait_until("the server loads its data", DEADLINE, || {
+            reloading.is_finished() || server.info("persistence").contains("\nloading:1")
+        });
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(guard.extend()))
+    });
+
+    extended.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_waits_for_half_of_the_validity_and_for_five_seconds_at_most() {
+    for expiry in [Duration::from_secs(4), HOUR] {
+        let node = MemoryNode::new();
+        let redsync = Redsync::builder().nodes([node.clone()]).build().unwrap();
+        let guard = redsync.mutex("name").expiry(expiry).renew(false).lock().await.unwrap();
+        let limit = Duration::from_secs(5).min(guard.remaining() / 2);
+        node.set_down(true);
+        let began = tokio::time::Instant::now();
+
+        let error = guard.extend().await.unwrap_err();
+
+        let waited = began.elapsed();
+        assert_eq!(error.kind(), ErrorKind::NoQuorum);
+        assert!((limit.mul_f64(0.9)..=limit).contains(&waited), "{waited:?} of {limit:?}");
+        assert!(guard.is_valid());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_that_one_node_has_applied_is_not_repeated() {
+    let nodes = [(); 3].map(|()| MemoryNode::new());
+    let redsync = Redsync::builder().nodes(nodes.clone()).build().unwrap();
+    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    // Unlike a server, these nodes show that they are down only when they get a request.
+    nodes[0].set_down(true);
+    nodes[1].set_down(true);
+    let began = tokio::time::Instant::now();
+
+    guard.extend().await.unwrap_err();
+
+    assert_eq!(began.elapsed(), Duration::ZERO);
 }

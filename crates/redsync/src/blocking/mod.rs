@@ -491,8 +491,7 @@ impl<F> fmt::Debug for Guard<F> {
 
 /// Extends a guard's leases. It owns `state`, so that it can run on redsync's thread.
 async fn reconnect_and_extend(state: Arc<TokenState>, expiry: Expiry) -> Result<(), Error> {
-    state.reconnect().await;
-    state.extend(expiry).await
+    state.reconnect_and_extend(expiry).await
 }
 
 /// The thread that runs the connections and the background work.

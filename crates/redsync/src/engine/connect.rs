@@ -13,8 +13,8 @@ use std::time::Duration;
 use crate::clock::until;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
-use crate::node::FaultKind;
 use crate::node::pace::Pace;
+use crate::node::{FaultKind, NodeFault};
 use crate::protocol::{Instant, LockName};
 use crate::settings::Settings;
 use crate::wait::TryLimit;
@@ -31,18 +31,25 @@ impl Engine {
     /// Call this before a request, so that connecting counts neither against its time-out nor against the
     /// validity. Cancel safe.
     pub(crate) async fn connect(&self, name: Option<&LockName>) {
-        if self.is_connected(name) {
-            return;
+        if !self.is_connected(name) {
+            self.try_connect(name).await;
         }
+    }
+
+    /// As [`connect`](Self::connect). Returns the faults of the nodes that have failed meanwhile.
+    pub(crate) async fn try_connect(&self, name: Option<&LockName>) -> Vec<NodeFault> {
         let connecting = self.nodes.iter().zip(&self.paces).filter_map(|(node, pace)| {
             Some(Box::pin(Pace::scope(Some(Arc::clone(pace)), node.connecting(name)?)))
         });
         let mut connecting: Vec<_> = connecting.collect();
         let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
+
+        let mut faults = Vec::new();
         poll_fn(|context| {
             connecting.retain_mut(|node| match node.as_mut().poll(context) {
                 Poll::Ready(connected) => {
                     missing = missing.saturating_sub(connected.is_ok().into());
+                    faults.extend(connected.err());
                     false
                 }
                 Poll::Pending => true,
@@ -50,6 +57,8 @@ impl Engine {
             if missing == 0 || connecting.len() < missing { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
+
+        faults
     }
 
     /// As [`connect`](Self::connect), for a try. Fails if its `limit` comes first.

@@ -12,13 +12,52 @@ use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned, uptime_if
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::node::{Claim, Extended, IfFree};
+use crate::node::{Applied, Claim, Extended, FaultKind, IfFree, NodeFault};
 use crate::protocol::failover;
 use crate::protocol::leases::{RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld};
 use crate::settings::AttemptConfig;
 
 impl TokenState {
+    /// Extends the leases for a caller, and waits for servers that are restarting. The wait takes
+    /// at most half of the remaining validity, so that the caller still has time to stop its work.
+    pub(crate) async fn reconnect_and_extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
+        let clock = &*self.engine.clock;
+        let deadline = self.engine.begin_call()? + MAX_RESTART_WAIT.min(self.remaining() / 2);
+        self.reconnect().await;
+
+        loop {
+            // Nothing is sent while a majority is down. The other nodes would apply the request,
+            // and then it could not be repeated.
+            if !self.engine.is_connected(Some(&self.config.claim.name)) {
+                // Boxed, to keep the future small.
+                Box::pin(until(clock, Some(deadline), self.wait_for_restart())).await;
+            }
+
+            let extended = self.extend(expiry).await;
+            let retry_at = clock.now() + RESTART_RETRY_DELAY;
+            if retry_at > deadline || !extended.as_ref().is_err_and(may_retry) {
+                return extended;
+            }
+            clock.sleep_until(retry_at).await;
+        }
+    }
+
+    /// Waits until a majority of the nodes is connected, unless waiting cannot help.
+    async fn wait_for_restart(&self) {
+        let clock = &self.engine.clock;
+        let tolerated = self.engine.quorum.tolerated();
+
+        while self.is_valid() {
+            let faults = self.engine.try_connect(Some(&self.config.claim.name)).await;
+            let other_faults = faults.iter().filter(|fault| !may_be_restarting(fault)).count();
+            if faults.len() <= tolerated || other_faults > tolerated {
+                return;
+            }
+            clock.sleep_until(clock.now() + RESTART_RETRY_DELAY).await;
+        }
+    }
+
     /// Extends the leases to `expiry` from now. Succeeds if a majority confirms. A failure releases nothing.
     pub(crate) async fn extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
         self.engine.begin_call()?;
@@ -263,3 +302,25 @@ impl TokenState {
         }
     }
 }
+
+/// True if an extension failed because all nodes may be restarting, so that none has applied it.
+fn may_retry(error: &Error) -> bool {
+    let Error::NoQuorum { total, nodes, .. } = error else { return false };
+    let is_restarting =
+        |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if may_be_restarting(source));
+
+    // A node without an error has applied the request, or has not answered yet.
+    nodes.len() == *total && nodes.iter().all(is_restarting)
+}
+
+/// True if the node is unreachable or loading its data, and has certainly not applied the request.
+fn may_be_restarting(fault: &NodeFault) -> bool {
+    let is_unavailable = fault.kind() == FaultKind::Unreachable || fault.code() == Some("LOADING");
+    is_unavailable && fault.applied() == Applied::No && fault.remedy().is_none()
+}
+
+/// The longest wait for a restart. Without it, a dead server would block the holder of a one-hour
+/// lease for 30 minutes.
+const MAX_RESTART_WAIT: Duration = Duration::from_secs(5);
+
+const RESTART_RETRY_DELAY: Duration = Duration::from_millis(100);

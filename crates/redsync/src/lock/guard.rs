@@ -366,6 +366,11 @@ impl<F> Guard<F> {
     /// step, or if the lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the
     /// [`Mutex`](crate::Mutex).
     ///
+    /// While the servers are unreachable or loading their data, as during a restart, the call
+    /// waits for them: for half of the [remaining](Guard::remaining) time, and for 5 s at most. It
+    /// never repeats a request that a server may have applied. So it fails if the connection breaks
+    /// while the request is under way.
+    ///
     /// # Errors
     ///
     /// * [`Error::Lost`] if the guard is already lost. No request is sent. Lock again to go on.
@@ -381,8 +386,7 @@ impl<F> Guard<F> {
     /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever
     /// is earlier.
     pub async fn extend(&self) -> Result<(), Error> {
-        self.state.reconnect().await;
-        self.state.extend(self.state.config.timing.expiry).await
+        self.state.reconnect_and_extend(self.state.config.timing.expiry).await
     }
 
     /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
@@ -398,8 +402,7 @@ impl<F> Guard<F> {
     ///
     /// As [`extend`](Guard::extend).
     pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
-        self.state.reconnect().await;
-        self.state.extend(Expiry::new(expiry)?).await
+        self.state.reconnect_and_extend(Expiry::new(expiry)?).await
     }
 }
 
