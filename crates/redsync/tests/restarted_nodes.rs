@@ -1,6 +1,8 @@
 //! Restarted servers and promoted replicas may have lost leases. Their votes do not count until no holder can
 //! trust a lost lease.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use crate::support::own_client::PlainClient;
@@ -8,9 +10,10 @@ use crate::support::{
     DEADLINE, assert_contains, both_ways, keys_on, over, timed, timed_both_ways, wait_until_empty,
 };
 use redsync::clock::{Clock, Instant, SystemClock};
+use redsync::node::Uptime;
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, servers, wait_until};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -471,4 +474,105 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
     let locked = timeout(DEADLINE, redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
+}
+
+/// Returns for how long the client believes that its only server has kept all leases.
+async fn known_uptime(redsync: &Redsync) -> Duration {
+    let read = async {
+        loop {
+            // The first request may still find a closed connection.
+            if let Uptime::AtLeast(uptime) = redsync.inspect("name").await.unwrap().nodes()[0].uptime {
+                return uptime;
+            }
+            tokio::time::sleep(SECOND / 100).await;
+        }
+    };
+    timeout(DEADLINE, read).await.expect("the server answers")
+}
+
+/// True if the client of `url` takes `event` for a failover of `server`, once it has reconnected.
+async fn counts_as_failover(server: &RedisServer, url: String, event: impl FnOnce(&RedisServer)) -> bool {
+    let redsync = over([url]);
+    // The uptime must have something to lose.
+    tokio::time::sleep(SECOND.saturating_sub(known_uptime(&redsync).await)).await;
+    let began = std::time::Instant::now();
+
+    event(server);
+    server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    // This request makes the client notice that its connection is closed.
+    redsync.inspect("name").await.unwrap();
+
+    known_uptime(&redsync).await <= began.elapsed()
+}
+
+/// Requests a snapshot as `redis-cli --rdb` does. The server takes a new replication id, and
+/// forgets its former one.
+fn back_up(server: &RedisServer) {
+    let id = || {
+        let info = server.info("replication");
+        info.lines().find(|line| line.starts_with("master_replid:")).unwrap().to_owned()
+    };
+    let before = id();
+
+    let mut connection = TcpStream::connect(server.address()).unwrap();
+    connection.write_all(b"SYNC\r\n").unwrap();
+
+    wait_until("the server has a new replication id", DEADLINE, || id() != before);
+    assert!(server.info("replication").contains(&format!("master_replid2:{}", "0".repeat(40))));
+}
+
+/// Makes `server` a replica for a moment, with `command`.
+fn demote_and_promote(server: &RedisServer, command: &str) {
+    let primary = Proxy::before(server);
+    primary.refuse();
+    server.command(&[command, "127.0.0.1", &primary.port().to_string()]);
+    server.command(&[command, "NO", "ONE"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_no_failover() {
+    let server = RedisServer::start();
+
+    assert!(!counts_as_failover(&server, server.url(), back_up).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_no_failover_behind_a_proxy() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::Refuses("HELLO", "ERR unknown command 'hello'")]);
+
+    assert!(!counts_as_failover(&server, front.url(), back_up).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_hides_no_failover() {
+    for command in ["REPLICAOF", "SLAVEOF"] {
+        let server = RedisServer::start();
+        let event = |server: &RedisServer| {
+            demote_and_promote(server, command);
+            back_up(server);
+        };
+
+        assert!(counts_as_failover(&server, server.url(), event).await, "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_a_reset_of_the_counts_hide_no_failover() {
+    let server = RedisServer::start();
+    let event = |server: &RedisServer| {
+        demote_and_promote(server, "REPLICAOF");
+        server.command(&["CONFIG", "RESETSTAT"]);
+        back_up(server);
+    };
+
+    assert!(counts_as_failover(&server, server.url(), event).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_counts_as_a_failover_if_the_server_hides_its_counts() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::InfoWithoutSection("Commandstats")]);
+
+    assert!(counts_as_failover(&server, front.url(), back_up).await);
 }

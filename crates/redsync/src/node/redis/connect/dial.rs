@@ -146,6 +146,7 @@ impl Dialler {
             server,
             replication,
             memory,
+            ServerInfo::command_stats(),
             // A process that is exiting has no time for a second round trip after NOSCRIPT.
             scripts::RELEASE.load(),
             // After NOSCRIPT, `enter` would be sent again, and the release that undoes it could overtake it.
@@ -172,10 +173,11 @@ impl Dialler {
 
         let mut answers = answers.into_iter();
         let mut info = [const { String::new() }; 3];
+        let mut stats = String::new();
         if mode == HandshakeMode::KeysOnly {
             open.wire.refuse_commands_without_keys();
         } else {
-            for (text, answer) in info.iter_mut().zip(&mut answers) {
+            for (text, answer) in info.iter_mut().chain([&mut stats]).zip(&mut answers) {
                 *text = replies::text(Reply::read(answer, account))?;
             }
         }
@@ -183,7 +185,8 @@ impl Dialler {
             return Err(fault);
         }
         // `None` if the server refuses INFO.
-        let mut server_info = ServerInfo::read(&info, Instant::now());
+        let mut server_info =
+            ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
         let mut capabilities = Capabilities::of(hello.as_ref(), server_info.as_ref());
         // A server that runs no scripts would grant a lease, and never release it.
         let probed = match answers.next() {

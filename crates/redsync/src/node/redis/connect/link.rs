@@ -513,9 +513,11 @@ impl Link {
         }
         // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the
         // client sends INFO each time.
-        let pending = live.wire.send_all(ServerInfo::commands().each_ref());
+        let [server, replication, memory] = ServerInfo::commands();
+        let pending = live.wire.send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
         let mut answers = [const { String::new() }; 3];
-        for (answer, reply) in answers.iter_mut().zip(pending) {
+        let mut stats = String::new();
+        for (answer, reply) in answers.iter_mut().chain([&mut stats]).zip(pending) {
             let value = self.shared.on_reply(&live, clock::coarse_now(), reply.await)?;
             match Reply::read(value, self.account()) {
                 Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
@@ -525,7 +527,7 @@ impl Link {
         let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
             return Ok(Uptime::Unknown);
         };
-        Ok(self.shared.history.record_again(server_info).uptime(Instant::now()))
+        Ok(self.shared.history.record_again(server_info.with_command_stats(&stats)).uptime(Instant::now()))
     }
 
     /// Returns the latest INFO, without a round trip.

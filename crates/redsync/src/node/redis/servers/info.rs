@@ -19,8 +19,10 @@ pub(crate) struct ServerInfo {
     run_id: String,
     /// How many restarts and promotions of the node's server the client has seen.
     run_number: u64,
-    /// The id of the server's data history. A promotion begins a new history.
+    /// The id of the server's data history. A promotion begins a new history, but so may a backup.
     replication_id: String,
+    /// `None` if the server hides its command statistics, or if the client has not asked for them.
+    command_counts: Option<CommandCounts>,
     is_replica: bool,
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
@@ -61,6 +63,7 @@ impl ServerInfo {
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
             run_number: 0,
             replication_id: replication_id.to_owned(),
+            command_counts: None,
             is_replica: field(replication, "role") == Some("slave"),
             // Valkey has its own name for this field.
             is_cluster: ["redis_mode", "server_mode"]
@@ -83,6 +86,17 @@ impl ServerInfo {
         })
     }
 
+    /// The command for [`with_command_stats`](Self::with_command_stats). Send it after the others,
+    /// so that its reply counts every call that has changed the replication id.
+    pub(crate) fn command_stats() -> Command {
+        Command::new("INFO").arg("commandstats")
+    }
+
+    /// Adds the reply to [`command_stats`](Self::command_stats), which is empty if it was refused.
+    pub(crate) fn with_command_stats(self, stats: &str) -> Self {
+        Self { command_counts: CommandCounts::parse(stats), ..self }
+    }
+
     /// Merges this INFO with the `earlier` one of the same node, whose server was last alive at `alive`.
     ///
     /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not remember the
@@ -100,7 +114,7 @@ impl ServerInfo {
             // another server, or its clock was set ahead and its uptime is wrong.
             let is_restarted = self.started >= Some(alive) && !is_promoted && !self.has_former_history;
             self.took_over = (!is_restarted).then_some(now);
-        } else if is_promoted || self.replication_id != earlier.replication_id {
+        } else if is_promoted || self.may_have_failed_over_since(earlier) {
             self.took_over = Some(now);
         } else {
             if !self.run_id.is_empty() && earlier.started.is_some() {
@@ -110,6 +124,32 @@ impl ServerInfo {
             self.took_over = earlier.took_over;
         }
         self
+    }
+
+    /// True if the server may have been demoted and promoted again since the `earlier` INFO of the
+    /// same run.
+    ///
+    /// A primary also takes a new replication id when it creates or frees its replication backlog,
+    /// as it does for `redis-cli --rdb`. It keeps all leases then.
+    ///
+    /// SAFETY RULE (protocol §10): a new id counts as a failover unless the server shows that its
+    /// role has not changed.
+    fn may_have_failed_over_since(&self, earlier: &Self) -> bool {
+        if self.replication_id == earlier.replication_id {
+            return false;
+        }
+
+        // A member of a cluster changes its role without a command.
+        if self.has_former_history || self.is_replica || self.is_cluster || !self.is_complete() {
+            return true;
+        }
+
+        // The server forgets its former history when it creates or frees its backlog. Only the
+        // counts show a promotion after that.
+        match (&self.command_counts, &earlier.command_counts) {
+            (Some(counts), Some(earlier)) => !counts.shows_no_role_change_since(earlier),
+            _ => true,
+        }
     }
 
     /// Returns for how long the server has certainly remembered every lease that this node has granted.
@@ -148,6 +188,40 @@ impl ServerInfo {
     /// Adds the warning that the client has not checked the server's certificate.
     pub(crate) fn warn_unverified(&mut self) {
         self.health_warnings.push(UNVERIFIED.to_owned());
+    }
+}
+
+/// The parts of `INFO commandstats` that show whether a server was told to change its role.
+#[derive(Clone, Debug)]
+struct CommandCounts {
+    /// The calls of `REPLICAOF`, `SLAVEOF` and `FAILOVER`.
+    role_changes: [u64; 3],
+    /// The calls of `INFO`. They grow from one reading to the next, unless the counts are reset.
+    info_calls: u64,
+    /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
+    /// Redis 6 has only those of all `CONFIG` calls together.
+    last_reset: Option<String>,
+}
+
+impl CommandCounts {
+    /// `None` if the counts are hidden. True ones include the client's own calls of `INFO`.
+    fn parse(stats: &str) -> Option<Self> {
+        let line = |command: &str| field(stats, &format!("cmdstat_{command}"));
+        let calls = |command: &str| match line(command) {
+            Some(line) => line.strip_prefix("calls=")?.split(',').next()?.parse().ok(),
+            None => Some(0),
+        };
+
+        Some(Self {
+            role_changes: [calls("replicaof")?, calls("slaveof")?, calls("failover")?],
+            info_calls: calls("info").filter(|calls| *calls > 0)?,
+            last_reset: line("config|resetstat").or_else(|| line("config")).map(str::to_owned),
+        })
+    }
+
+    fn shows_no_role_change_since(&self, earlier: &Self) -> bool {
+        let was_reset = self.last_reset != earlier.last_reset || self.info_calls <= earlier.info_calls;
+        !was_reset && self.role_changes == earlier.role_changes
     }
 }
 
@@ -379,6 +453,31 @@ mod tests {
             first + 3 * SECOND,
         );
         assert_eq!(again.age(first + 3 * SECOND), 2 * SECOND);
+    }
+
+    #[test]
+    fn a_new_replication_id_is_a_failover_unless_the_server_shows_that_it_kept_its_role() {
+        let now = now();
+        let reading = |id: &str, info_calls: u64, stats: &str| {
+            let info = ServerInfo { replication_id: id.into(), ..server_info("a", 500, "master", now) };
+            info.with_command_stats(&format!("cmdstat_info:calls={info_calls},usec=9\r\n{stats}\r\n"))
+        };
+        let is_failover =
+            |earlier: &ServerInfo, later: ServerInfo| later.after(earlier, now, now).age(now).is_zero();
+        let earlier = reading("1", 3, "");
+        let backed_up = reading("2", 7, "cmdstat_sync:calls=1,usec=9");
+
+        assert!(!is_failover(&earlier, backed_up.clone()));
+        assert!(is_failover(&earlier, ServerInfo { has_former_history: true, ..backed_up.clone() }));
+        assert!(is_failover(&earlier, ServerInfo { is_cluster: true, ..backed_up.clone() }));
+        assert!(is_failover(&earlier, backed_up.clone().with_command_stats("")), "hidden now");
+        assert!(is_failover(&earlier.clone().with_command_stats(""), backed_up), "hidden before");
+        assert!(is_failover(&earlier, reading("2", 3, "")), "the calls of INFO were reset");
+        for command in ["replicaof", "slaveof", "failover", "config|resetstat", "config"] {
+            let stats = format!("cmdstat_{command}:calls=1,usec=9");
+            assert!(is_failover(&earlier, reading("2", 7, &stats)), "{command}");
+            assert!(!is_failover(&reading("1", 3, &stats), reading("2", 7, &stats)), "an earlier {command}");
+        }
     }
 
     #[test]
