@@ -117,6 +117,8 @@ pub enum Operation {
     Extend,
     /// Releasing the lock.
     Unlock,
+    /// Reading the state of a semaphore.
+    Inspect,
 }
 
 /// The kind of an [`Error`], to decide what to do.
@@ -357,7 +359,7 @@ impl fmt::Display for Error {
                     (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
                         write!(f, ": {failed} of {total} nodes cannot vote yet, {needed} must")?;
                     }
-                    (_, Operation::Lock | Operation::Connect) => {
+                    (_, Operation::Lock | Operation::Connect | Operation::Inspect) => {
                         write!(f, ": {failed} of {total} nodes failed, {needed} must answer")?;
                     }
                     (_, Operation::Extend | Operation::Unlock) => {
@@ -482,6 +484,7 @@ impl fmt::Display for Operation {
             Self::Lock => "take",
             Self::Extend => "extend",
             Self::Unlock => "release",
+            Self::Inspect => "inspect",
         })
     }
 }

@@ -26,6 +26,7 @@
 
 pub use crate::admin::inspect::{HealthWarning, Inspection, LockState, NodeReport};
 pub use crate::admin::list::{ListedLock, Listing};
+pub use crate::admin::semaphore::SemaphoreInspection;
 pub use crate::node::list::Search;
 pub use crate::node::place::QueueEntry;
 pub use crate::primitives::election::{Leader, LeaderState, Observer};

@@ -447,3 +447,15 @@ fn threads_share_the_slots_of_a_semaphore() {
 
     assert_eq!(waiting.join().unwrap(), 2);
 }
+
+#[test]
+fn a_thread_counts_the_taken_permits_of_a_semaphore() {
+    let server = RedisServer::start();
+    let redsync = connect_to(&server);
+    let semaphore = redsync.semaphore("render", 3).expiry(MINUTE);
+
+    let _permit = semaphore.acquire_many(2).unwrap();
+
+    assert_eq!(semaphore.taken_permits().unwrap(), 2);
+    assert_eq!(redsync.inspect_semaphore("render").unwrap().unwrap().taken(), 2);
+}

@@ -554,3 +554,65 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
     timeout(DEADLINE * 2, all).await.expect("the callers end");
     println!("{} permits in {:?}", room.entered(), began.elapsed());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_count_of_taken_permits_follows_the_permits_of_other_clients() {
+    let server = RedisServer::start();
+    let semaphore = connect_to(&server).await.semaphore("pool", 4);
+    let observer = connect_to(&server).await.semaphore("pool", 4).fenced();
+    assert_eq!(observer.taken_permits().await.unwrap(), 0);
+    assert!(server.keys().is_empty(), "counting writes nothing");
+
+    let one = semaphore.acquire().await.unwrap();
+    let two = semaphore.acquire_many(2).await.unwrap();
+    assert_eq!(observer.taken_permits().await.unwrap(), 3);
+
+    two.release().await.unwrap();
+    assert_eq!(observer.taken_permits().await.unwrap(), 1);
+
+    one.release().await.unwrap();
+    assert_eq!(observer.taken_permits().await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn taken_permits_are_counted_by_the_number_of_slots_that_is_in_use() {
+    let server = RedisServer::start();
+    let redsync = connect_to(&server).await;
+    let _permit = redsync.semaphore("pool", 3).expiry(600 * SECOND).acquire_many(3).await.unwrap();
+
+    assert_eq!(redsync.semaphore("pool", 1).taken_permits().await.unwrap(), 3);
+    assert_eq!(redsync.semaphore("pool", 0).taken_permits().await.unwrap_err().kind(), ErrorKind::Invalid);
+
+    assert_eq!(server.command(&["DEL", "{pool}:redsync:slots"]).int(), 1);
+    assert_eq!(redsync.semaphore("pool", 3).taken_permits().await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counting_taken_permits_needs_a_majority() {
+    let servers = servers(3);
+    let redsync = connect(&servers).await;
+    let semaphore = redsync.semaphore("pool", 2).expiry(600 * SECOND);
+    servers[0].kill();
+    let _permit = semaphore.acquire().await.unwrap();
+    assert_eq!(semaphore.taken_permits().await.unwrap(), 1);
+
+    servers[1].kill();
+
+    let error = semaphore.taken_permits().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NoQuorum);
+    assert_contains(&error.to_string(), &["no quorum to inspect lock \"pool\": 2 of 3 nodes failed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
+    let server = RedisServer::start();
+    let redsync = Redsync::builder().urls(server.url()).prefix("app:").connect().await.unwrap();
+    assert!(redsync.inspect_semaphore("pool").await.unwrap().is_none());
+    let permit = redsync.semaphore("pool", 3).timeout_factor(0.25).owner("ann").acquire().await.unwrap();
+
+    let inspection = redsync.inspect_semaphore("pool").await.unwrap().expect("it is in use");
+
+    assert_eq!(inspection.taken(), 1);
+    assert_eq!(inspection.slots().len(), 3);
+    assert_eq!(inspection.slots()[permit.slot() as usize].holder().unwrap().owner(), Some("ann"));
+}

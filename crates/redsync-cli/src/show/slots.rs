@@ -1,7 +1,7 @@
 //! The slots of a semaphore and their holders, for `status`.
 
 use redsync::LockName;
-use redsync::inspect::{self, Holder, Inspection};
+use redsync::inspect::{self, Holder, Inspection, SemaphoreInspection};
 use serde_json::{Value, json};
 
 use crate::report::Failure;
@@ -12,36 +12,26 @@ use crate::text::names;
 
 /// The slots of a semaphore.
 pub(crate) struct Slots {
-    /// The holder of each, if it has one.
-    holders: Vec<Option<Holder>>,
+    inspection: SemaphoreInspection,
 }
 
 impl Slots {
     /// Inspects the slots of `name`. Returns `None` if it is not a semaphore in use.
     pub(crate) async fn of(fleet: &Fleet, name: &str) -> Option<Self> {
-        let name = LockName::new(name).ok()?;
-        let number = number_of(fleet, &name).await?;
-        let mut inspections = tokio::task::JoinSet::new();
-        for slot in 0..number {
-            let (redsync, name) = (fleet.redsync.clone(), name.slot(slot).ok()?);
-            inspections.spawn(async move {
-                (slot, redsync.inspect(name).await.ok().and_then(|inspection| inspection.holder()))
-            });
-        }
-        let mut holders = inspections.join_all().await;
-        holders.sort_by_key(|(slot, _)| *slot);
-        Some(Self { holders: holders.into_iter().map(|(_, holder)| holder).collect() })
+        let inspection = fleet.redsync.inspect_semaphore(name).await.ok()??;
+        Some(Self { inspection })
     }
 
     /// True if a caller would find no slot free.
     pub(crate) fn are_all_taken(&self) -> bool {
-        self.holders.iter().all(Option::is_some)
+        self.inspection.taken() as usize == self.inspection.slots().len()
     }
 
     /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the semaphore's own
     /// name, which the first waiter holds.
     pub(crate) fn in_text(&self, name: &str, entry_lock: &Inspection) -> String {
-        let (taken, all) = (self.holders.iter().flatten().count(), self.holders.len());
+        let taken = self.inspection.taken();
+        let all = self.inspection.slots().len();
         let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
         if let Some(first) = entry_lock.holder() {
             let does = if self.are_all_taken() { "waits for one" } else { HOLDS_THE_NAME };
@@ -51,8 +41,8 @@ impl Slots {
         if !behind.is_empty() {
             text.push_str(&format!("; behind it, {behind}"));
         }
-        for (slot, holder) in self.holders.iter().enumerate() {
-            if let Some(holder) = holder {
+        for (slot, lock) in self.inspection.slots().iter().enumerate() {
+            if let Some(holder) = &lock.holder() {
                 text.push_str(&format!("\n  slot {slot}: {}", holder::in_words_of(holder)));
             }
         }
@@ -60,12 +50,12 @@ impl Slots {
     }
 
     pub(crate) fn in_json(&self) -> Value {
-        let slot = |(slot, holder): (usize, &Option<Holder>)| {
+        let slot = |(slot, lock): (usize, &Inspection)| {
             let mut object = json!({ "slot": slot });
-            holder::add_to(&mut object, holder.as_ref());
+            holder::add_to(&mut object, lock.holder().as_ref());
             object
         };
-        self.holders.iter().enumerate().map(slot).collect()
+        self.inspection.slots().iter().enumerate().map(slot).collect()
     }
 }
 

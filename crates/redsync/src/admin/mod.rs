@@ -4,6 +4,7 @@
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
 pub(crate) mod inspect;
 pub(crate) mod list;
+pub(crate) mod semaphore;
 
 mod adopt;
 pub(crate) mod force;

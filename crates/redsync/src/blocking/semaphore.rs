@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Guard, Guards, Redsync, RuntimeThread};
+use crate::admin::semaphore::SemaphoreInspection;
 use crate::engine::caller::Caller;
 use crate::error::{Error, Lost};
 use crate::lock::fenced::MaybeFence;
@@ -33,6 +34,14 @@ impl Redsync {
     /// [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
         Semaphore { semaphore: self.redsync.semaphore(name, slots), thread: Arc::clone(&self.thread) }
+    }
+
+    /// Reads the state of each slot of a semaphore; see
+    /// [`redsync::Redsync::inspect_semaphore`](crate::Redsync::inspect_semaphore).
+    pub fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<Option<SemaphoreInspection>, Error> {
+        let redsync = self.redsync.clone();
+        let name = name.as_ref().to_owned();
+        self.thread.wait_for(async move { redsync.inspect_semaphore(name).await })
     }
 }
 
@@ -101,6 +110,16 @@ impl<F: MaybeFence> Semaphore<F> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
         let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
         Ok(permit.map(|permit| self.held(permit)))
+    }
+}
+
+/// # Counting permits
+impl<F: MaybeFence> Semaphore<F> {
+    /// Returns how many permits are taken, by all clients together; see
+    /// [`redsync::Semaphore::taken_permits`](crate::Semaphore::taken_permits).
+    pub fn taken_permits(&self) -> Result<u32, Error> {
+        let semaphore = self.semaphore.clone();
+        self.thread.wait_for(async move { semaphore.taken_permits().await })
     }
 }
 

@@ -19,7 +19,7 @@ use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::guards::Guards;
-use crate::protocol::Fence;
+use crate::protocol::{Fence, Slots};
 use crate::redsync::Redsync;
 
 /// A semaphore by name: what [`Redsync::semaphore`](crate::Redsync::semaphore) returns. It lets one caller
@@ -157,6 +157,46 @@ impl<F: MaybeFence> Semaphore<F> {
             Err(Error::Taken { .. }) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// # Counting permits
+impl<F: MaybeFence> Semaphore<F> {
+    /// Returns how many permits are taken, by all clients together. It does not take one itself.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let semaphore = redsync.semaphore("lock:render", 3);
+    /// let _permit = semaphore.acquire_many(2).await?;
+    /// assert_eq!(semaphore.taken_permits().await?, 2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// The count is a snapshot, for dashboards and logs. To decide whether work may start, call
+    /// [`try_acquire`](Semaphore::try_acquire) instead.
+    ///
+    /// A slot counts if one caller has it on a majority of the nodes. That includes a crashed
+    /// holder until its expiry, and a caller of [`acquire_many`](Semaphore::acquire_many) that
+    /// waits for further slots. If other callers use the semaphore with another number of slots,
+    /// their slots are counted.
+    ///
+    /// [`Redsync::inspect_semaphore`] shows the holders, and says what both calls cost.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::NoQuorum`] if too few nodes answer.
+    /// * [`Error::InvalidOption`] for a wrong name, option or number of slots.
+    /// * [`Error::Runtime`] outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Nothing changes on the nodes.
+    pub async fn taken_permits(&self) -> Result<u32, Error> {
+        let name = self.mutex.settings_without_lease()?.name;
+        self.mutex.redsync.count_taken_slots(&name, Slots::new(self.slots)?).await
     }
 }
 

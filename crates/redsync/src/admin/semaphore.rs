@@ -1,0 +1,97 @@
+//! The state of a semaphore. Its capacity lease has the number of slots, and each slot is a lock of
+//! its own, so this is one inspection of the lease and then one of each slot.
+
+use crate::admin::inspect::{Inspection, LockState};
+use crate::error::{Error, Operation};
+use crate::protocol::{LockName, Slots};
+use crate::redsync::Redsync;
+use crate::sync::join_all;
+
+/// # Inspecting semaphores
+impl Redsync {
+    /// Reads the state of each slot of the [semaphore](crate::Semaphore) called `name`, without
+    /// taking a permit. If you need only a count, use
+    /// [`taken_permits`](crate::Semaphore::taken_permits).
+    ///
+    /// Returns `None` if no semaphore of this name is in use. The nodes forget a semaphore within
+    /// one expiry after its last permit has ended.
+    ///
+    /// This costs each node one request for the number of slots, and then one for each slot. Both
+    /// steps wait for every node, up to a second.
+    ///
+    /// # Errors
+    ///
+    /// As [`inspect`](Self::inspect), and [`Error::NoQuorum`] if too few nodes answer to tell the
+    /// number of slots. Failures after that are reported in the result.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Nothing changes on the nodes.
+    pub async fn inspect_semaphore(
+        &self,
+        name: impl AsRef<str>,
+    ) -> Result<Option<SemaphoreInspection>, Error> {
+        let name = LockName::new(name)?;
+        let Some(slots) = self.slots_in_use(&name).await? else { return Ok(None) };
+        self.inspect_slots(&name, slots).await.map(Some)
+    }
+
+    /// Counts the taken slots of the semaphore `name`. It has `slots`, unless the nodes have
+    /// another number.
+    pub(crate) async fn count_taken_slots(&self, name: &LockName, slots: Slots) -> Result<u32, Error> {
+        // Permits may outlive the capacity lease, for example if an operator has removed it.
+        let slots = self.slots_in_use(name).await?.unwrap_or(slots);
+        let inspection = self.inspect_slots(name, slots).await?;
+
+        for slot in inspection.slots() {
+            self.require_quorum(name, slot)?;
+        }
+        Ok(inspection.taken())
+    }
+
+    /// Reads the number of slots from the capacity lease, if there is one.
+    async fn slots_in_use(&self, name: &LockName) -> Result<Option<Slots>, Error> {
+        let capacity = self.inspect(name.slots_mark()?).await?;
+        self.require_quorum(name, &capacity)?;
+        Ok(capacity.holder().and_then(|holder| Slots::in_token(holder.token())))
+    }
+
+    async fn inspect_slots(&self, name: &LockName, slots: Slots) -> Result<SemaphoreInspection, Error> {
+        let mut inspections = Vec::new();
+        for number in 0..slots.number() {
+            inspections.push(self.inspect(name.slot(number)?));
+        }
+
+        let slots = join_all(inspections).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(SemaphoreInspection { slots })
+    }
+
+    /// Fails if too few nodes have answered an `inspection` of a part of the semaphore `name`.
+    fn require_quorum(&self, name: &LockName, inspection: &Inspection) -> Result<(), Error> {
+        if inspection.state() != LockState::Unknown {
+            return Ok(());
+        }
+
+        let errors = inspection.nodes().iter().filter_map(|node| node.answer.clone().err());
+        Err(self.engine.no_quorum(Some(name.clone()), Operation::Inspect, errors.collect()))
+    }
+}
+
+/// The state of a semaphore's slots: the result of [`Redsync::inspect_semaphore`].
+#[derive(Clone, Debug)]
+pub struct SemaphoreInspection {
+    slots: Vec<Inspection>,
+}
+
+impl SemaphoreInspection {
+    /// The lock of each slot, in the order of their [numbers](crate::Permit::slot).
+    pub fn slots(&self) -> &[Inspection] {
+        &self.slots
+    }
+
+    /// How many slots have a [holder](Inspection::holder). A slot does not count if its
+    /// [state](Inspection::state) is contended or unknown.
+    pub fn taken(&self) -> u32 {
+        self.slots.iter().map(|slot| u32::from(slot.holder().is_some())).sum()
+    }
+}
