@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind, NodeError};
 use crate::node::Node;
 #[cfg(feature = "redis")]
 use crate::node::NodeFault;
+use crate::protocol::overload::Overload;
 use crate::protocol::words::clean;
 use crate::protocol::{Fence, LockName};
 
@@ -58,6 +59,26 @@ pub(crate) fn cancelled(lock: &LockName, tries: u32, waited: Duration) {
 /// A caller waits until the votes of restarted nodes count.
 pub(crate) fn waits_for_restarted(lock: &LockName, wait: Duration, error: &Error) {
     tracing::info!(lock = %Shown(lock), wait_ms = millis(wait), %error, "waiting for restarted nodes");
+}
+
+/// More callers arrive than the lock can serve. From now on, waiters leave its queue together.
+pub(crate) fn overload_began(lock: &LockName) {
+    tracing::warn!(lock = %Shown(lock), "lock is overloaded");
+}
+
+/// No caller has given up on an overloaded lock for a while.
+pub(crate) fn overload_ended(lock: &LockName, overload: Overload) {
+    tracing::info!(
+        lock = %Shown(lock),
+        overloaded_ms = millis(overload.duration),
+        missed_hand_overs = overload.missed_hand_overs,
+        "lock is no longer overloaded",
+    );
+}
+
+/// A lock was handed to a caller that had left, or that had no time left for its work.
+pub(crate) fn missed_hand_over() {
+    metric::missed_hand_over();
 }
 
 /// A task waits without a limit for a lock that it has acquired itself.
@@ -383,6 +404,7 @@ mod metric {
     const NODE_ERRORS_TOTAL: &str = "redsync_node_errors_total";
     const FENCE_CONFIRMATIONS_TOTAL: &str = "redsync_fence_confirmations_total";
     const WITHHELD_VOTES_TOTAL: &str = "redsync_withheld_votes_total";
+    const MISSED_HAND_OVERS_TOTAL: &str = "redsync_missed_hand_overs_total";
 
     pub(super) fn describe(nodes: &[Arc<dyn Node>]) {
         let counts = [
@@ -391,6 +413,7 @@ mod metric {
             (LOSSES_TOTAL, "Lost guards. Alert on every increase."),
             (FENCE_CONFIRMATIONS_TOTAL, "Additional round trips because fence counters differed."),
             (WITHHELD_VOTES_TOTAL, "Votes that did not count because the node had restarted."),
+            (MISSED_HAND_OVERS_TOTAL, "Hand-overs to a caller that had left, or had no time left."),
             (NODE_ERRORS_TOTAL, "Requests that a node refused or did not answer."),
         ];
         for (name, description) in counts {
@@ -411,6 +434,7 @@ mod metric {
             both!(metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(0));
         }
         both!(metrics::counter!(LOSSES_TOTAL).increment(0));
+        both!(metrics::counter!(MISSED_HAND_OVERS_TOTAL).increment(0));
         both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(0));
         for node in nodes {
             let node = node.to_string();
@@ -437,6 +461,10 @@ mod metric {
 
     pub(super) fn fences_differ() {
         both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(1));
+    }
+
+    pub(super) fn missed_hand_over() {
+        both!(metrics::counter!(MISSED_HAND_OVERS_TOTAL).increment(1));
     }
 
     pub(super) fn loss() {
@@ -484,6 +512,7 @@ mod metric {
     pub(super) fn acquisition(_: &'static str, _: impl FnOnce() -> Duration) {}
     pub(super) const fn renewal(_: &'static str) {}
     pub(super) const fn fences_differ() {}
+    pub(super) const fn missed_hand_over() {}
     pub(super) const fn loss() {}
     pub(super) fn held(_: impl FnOnce() -> Duration) {}
     pub(super) fn withheld(_: &dyn fmt::Display) {}

@@ -29,6 +29,7 @@ pub(crate) struct Settings {
     /// A second lease that is extended together with the lock: a semaphore's capacity lease. Replies for it
     /// are ignored.
     pub(crate) companion: Option<Claim>,
+    pub(crate) queue_role: QueueRole,
     /// How long a waiter without a deadline keeps trying while no quorum is reachable.
     pub(crate) outage: Duration,
     pub(crate) limit: WaitLimit,
@@ -65,6 +66,7 @@ impl Settings {
             is_fenced: false,
             is_shared: false,
             companion: None,
+            queue_role: QueueRole::Last,
             outage: timing.expiry.as_duration(),
             limit,
             wait_mode,
@@ -131,6 +133,17 @@ impl Settings {
     pub(crate) const fn timeout(&self) -> Duration {
         self.timing.timeout
     }
+}
+
+/// What a lock is to the call that waits for it. This decides when the caller leaves an overloaded queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueRole {
+    /// The caller's only lock, or its last one.
+    Last,
+    /// The caller needs time for another lock afterwards: a semaphore's door, or an early lock of `lock_all`.
+    BeforeAnotherLock,
+    /// A semaphore's slot. Only the door's holder waits for it, so its queue is never overloaded.
+    Slot,
 }
 
 /// The settings, token and timing of one attempt.

@@ -164,13 +164,14 @@ async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once()
 async fn releases_that_travel_together_hand_their_locks_over() {
     let server = RedisServer::start();
     let node = connect(&server).await;
+    let other_client = connect(&server).await;
     for number in 0..MANY {
         node.acquire(&claim(number)).await.unwrap();
         if number % 2 == 0 {
             let mut next = claim(number);
             next.token = Token::from_text("next").unwrap();
             let place = Place::new(next, Ticket::from_micros(1), Round::new(1));
-            node.enter(&ClientId::random(), &[place]).await.unwrap();
+            other_client.enter(&ClientId::random(), &[place]).await.unwrap();
         }
     }
     let release = |number| {
@@ -183,6 +184,33 @@ async fn releases_that_travel_together_hand_their_locks_over() {
         let next = (number % 2 == 0).then(|| "next".to_owned());
         assert_eq!(server.get(&format!("lock {number}")), next, "{number}");
     }
+}
+
+#[tokio::test]
+async fn a_waiter_leaves_a_busy_lock_with_one_request() {
+    let server = RedisServer::start();
+    let node = connect(&server).await;
+    let waiter = |number| {
+        let mut claim = claim(number);
+        claim.name = LockName::new("busy").unwrap();
+        claim
+    };
+    let place = |number| Place::new(waiter(number), Ticket::from_micros(number as u64 + 1), Round::new(1));
+    let places: Vec<_> = (0..=MANY).map(place).collect();
+    node.enter(&ClientId::random(), &places).await.unwrap();
+    let leave = |number| {
+        let node = Arc::clone(&node);
+        async move { node.release(&waiter(number).name, &waiter(number).token, Succession::HandOver).await }
+    };
+    // The first release loads the script.
+    leave(MANY).await.unwrap();
+    let calls = || server.command_count("eval") + server.command_count("evalsha");
+    let calls_before = calls();
+
+    let released = all(at_once(1..MANY, leave)).await;
+
+    assert!(released.iter().all(|released| matches!(released, Ok(Released::Left))), "{released:?}");
+    assert_eq!((calls() - calls_before) as usize, MANY - 1, "a batch was tried first");
 }
 
 /// Another server may take this one's place, so each grant counts only with the marker that the server shows

@@ -12,6 +12,7 @@ use std::time::Duration;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use redsync::{Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers};
+use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
 use support::{DEADLINE, over};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -563,6 +564,36 @@ fn differing_fence_counters_are_logged_and_counted() {
     servers[0].set("{orders}:redsync:fence", "8000000000001000", None);
     let metrics = metrics_of(story);
     assert_eq!(metrics["redsync_fence_confirmations_total{}"], 1.0);
+}
+
+/// Sends callers with a limit to one lock for four seconds of paused time, one in each `mean_gap`. Then waits.
+async fn load(mean_gap: Duration) {
+    tokio::time::pause();
+    let call = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
+
+    let clients = distant_clients(1, 3);
+    crowd(&clients, 1, mean_gap, Duration::from_secs(4), call).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+}
+
+#[test]
+fn an_overload_is_logged_at_its_start_and_its_end_only() {
+    let log = log_of(|| load(Duration::from_millis(15)));
+
+    let began = log.only("lock is overloaded");
+    assert_eq!((began.level, began.fields["lock"].as_str()), (Level::WARN, "hot"));
+    let ended = log.only("lock is no longer overloaded");
+    assert_eq!((ended.level, ended.fields["lock"].as_str()), (Level::INFO, "hot"));
+    assert!((2_000..4_500).contains(&ended.millis("overloaded_ms")), "{ended:?}");
+    assert!(ended.fields["missed_hand_overs"].parse::<u64>().unwrap() >= 3, "{ended:?}");
+}
+
+#[test]
+fn missed_hand_overs_are_counted_under_overload_only() {
+    let missed = |mean_gap| metrics_of(|| load(mean_gap))["redsync_missed_hand_overs_total{}"];
+
+    assert!(missed(Duration::from_millis(15)) >= 3.0);
+    assert_eq!(missed(Duration::from_millis(150)), 0.0);
 }
 
 /// Runs `story` on one thread and returns its metrics, keyed by name and labels.

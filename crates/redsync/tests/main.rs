@@ -41,6 +41,7 @@ mod old_servers;
 mod once;
 mod once_on_failovers;
 mod outages;
+mod overload;
 mod own_client;
 mod patience;
 mod paused_holder;

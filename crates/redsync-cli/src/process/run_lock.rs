@@ -92,7 +92,7 @@ impl<'a> RunLock<'a> {
                 biased;
                 () = until_left(guards, margins.kill) => {}
                 // Ignores the result, because the guards record it.
-                _ = guards.extend() => {}
+                _ = guards.extend_without_retries() => {}
             }
         }
         guards.remaining() > margins.terminate

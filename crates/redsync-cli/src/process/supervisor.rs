@@ -124,7 +124,7 @@ impl Supervisor<'_> {
         self.resume().await?;
         if self.held.may_extend() {
             // The extension shows early whether the lock is lost. The guards record its result.
-            self.chores.push(Box::pin(guards.extend().map(|_| None)));
+            self.chores.push(Box::pin(guards.extend_without_retries().map(|_| None)));
         }
         Some(())
     }

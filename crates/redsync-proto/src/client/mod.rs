@@ -4,6 +4,7 @@
 pub mod course;
 pub mod failover;
 pub mod leases;
+pub mod overload;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
 pub(crate) mod race;

@@ -40,6 +40,9 @@ impl TokenState {
     pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
         let at = is_cut_off.then(|| self.engine.clock.now());
         self.lock().cut_off = at;
+        if let Some(at) = at {
+            self.record_cancelled_work(at);
+        }
     }
 
     /// Releases the token in the background, for attempts that failed or were dropped. Never blocks.

@@ -26,6 +26,8 @@
 //! 4. [`queue`] records the grant, and wakes the caller once it has a majority.
 //! 5. `lock/acquire.rs` continues with step 4 of a lock.
 //!
+//! If more callers arrive than the lock can serve, [`overload`] tells waiters when to leave the queue.
+//!
 //! # Lock order
 //!
 //! The engine's mutexes nest only in these ways, outer one first:
@@ -45,6 +47,7 @@ pub(crate) mod ending;
 pub(crate) mod extend;
 pub(crate) mod fence;
 pub(crate) mod node_clocks;
+mod overload;
 pub(crate) mod queue;
 mod record_lease;
 pub(crate) mod release;

@@ -120,9 +120,11 @@ impl NodeClocks {
     /// How long a waiter with a minority of the leases waits for more before it yields: three round trips of
     /// the slowest node.
     pub(crate) fn yield_delay(&self) -> Duration {
-        let slowest =
-            (0..self.nodes.len()).map(|index| self.node(index).round_trip).max().unwrap_or_default();
-        (slowest * 3).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
+        (self.slowest_round_trip() * 3).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
+    }
+
+    pub(super) fn slowest_round_trip(&self) -> Duration {
+        (0..self.nodes.len()).map(|index| self.node(index).round_trip).max().unwrap_or_default()
     }
 
     fn node(&self, index: usize) -> MutexGuard<'_, NodeClock> {

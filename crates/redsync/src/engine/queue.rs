@@ -16,15 +16,18 @@ use tokio::sync::Notify;
 use crate::clock::{Clock, until};
 use crate::engine::Engine;
 use crate::engine::broadcast::{Count, uptime_if};
+use crate::engine::overload::Load;
 use crate::engine::state::TokenState;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Entered, Grant, Holder, NodeFault, Place, Placed, Remedy, Uptime};
 use crate::protocol::leases::{NextMove, Push, RequestNumber};
+use crate::protocol::overload::{Caller, Departure, LoadMonitor};
 use crate::protocol::timetable::{Asked, CLOCK_MARGIN, LINGER, Timetable};
 use crate::protocol::{Fence, Instant, LockName, Ticket, Token};
 use crate::runtime::scheduler::{Job, Scheduler};
+use crate::settings::QueueRole;
 use crate::sync::Mutex;
 use crate::wait::WaitLimit;
 
@@ -33,6 +36,8 @@ use crate::wait::WaitLimit;
 pub(crate) struct Waiter {
     queue: Arc<Queue>,
     entry: Asked<Arc<WaiterHandle>>,
+    /// When the call began.
+    arrived: Instant,
     /// True if the caller got the lock. The queue then remembers the token; see [`acquired`](Self::acquired).
     keeps_token: bool,
 }
@@ -44,7 +49,7 @@ impl Waiter {
         let handle = Arc::new(WaiterHandle { state: Arc::clone(state), changed: Notify::new() });
         let entry = queue.timetable.lock().join(handle, token, (ticket, drawn), state.refresh(), now);
         queue.scheduler.wake_at(now + state.refresh());
-        Self { queue: Arc::clone(queue), entry, keeps_token: false }
+        Self { queue: Arc::clone(queue), entry, arrived: drawn, keeps_token: false }
     }
 
     /// Records why nodes refused the try that the caller began at `began`, before it joined the queue.
@@ -123,6 +128,24 @@ impl Waiter {
         }
     }
 
+    /// Returns when the caller leaves the queue, if the lock is overloaded. Its wait ends at `deadline`.
+    pub(crate) fn departure(
+        &self,
+        deadline: Option<Instant>,
+        has_returned: bool,
+        now: Instant,
+    ) -> Option<Departure> {
+        let state = &self.entry.waiter.state;
+        let caller = Caller {
+            ticket: self.ticket(),
+            arrived: self.arrived,
+            deadline,
+            needs_another_lock: state.config.settings.queue_role == QueueRole::BeforeAnotherLock,
+            has_returned,
+        };
+        self.queue.load.departure(&caller, state.engine.node_clocks.slowest_round_trip(), now)
+    }
+
     /// Records that the caller has the lock.
     ///
     /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a delayed
@@ -165,10 +188,19 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let (token, now) = (&self.entry.token, self.entry.waiter.state.engine.clock.now());
-        match self.keeps_token {
-            true => self.queue.timetable.lock().leave(token, now),
-            false => self.queue.forget(token, now),
+        let state = &self.entry.waiter.state;
+        let now = state.engine.clock.now();
+        if self.keeps_token {
+            self.queue.timetable.lock().leave(&self.entry.token, now);
+        } else {
+            self.queue.forget(&self.entry.token, now);
+        }
+
+        // Unused grants are no sign of load if they are for a slot that the caller no longer needs, or come
+        // from a restarted node.
+        let is_withheld = self.queue.views.lock().iter().any(|view| view.withheld.is_some());
+        if state.config.settings.queue_role != QueueRole::Slot && !is_withheld {
+            state.record_queue_visit(&self.queue, self.arrived, self.keeps_token);
         }
     }
 }
@@ -228,6 +260,7 @@ pub(super) struct Queue {
     timetable: Mutex<Timetable<Arc<WaiterHandle>>>,
     /// One for each node.
     views: Mutex<Box<[NodeView]>>,
+    load: Load,
     scheduler: Scheduler,
     /// The owner of this queue, which removes it when the heartbeat task ends.
     waiters: Weak<Waiters>,
@@ -240,6 +273,7 @@ impl Queue {
         Self {
             timetable: Mutex::new(Timetable::new(nodes)),
             views: Mutex::new((0..nodes).map(|_| NodeView::default()).collect()),
+            load: Load::new(name),
             scheduler: Scheduler::new(HEARTBEAT_STALL_TIMEOUT),
             waiters: Arc::downgrade(waiters),
             name: name.clone(),
@@ -275,6 +309,15 @@ impl Queue {
             }
         }
         true
+    }
+
+    /// Records a sign of load. If an overload begins with it, the waiters plan their departures, and the
+    /// heartbeat task plans to report its end.
+    pub(super) fn record_load(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
+        if self.load.update(now, record) {
+            self.wake_all();
+            self.scheduler.wake_at(now);
+        }
     }
 
     /// Handles a push from node `index` which says that the lock is free.
@@ -369,6 +412,7 @@ impl Queue {
         });
         let view = &mut self.views.lock()[index];
         view.holder = Some(entered.holder);
+        view.poll_interval = entered.ask_within;
         if !withheld_votes
             .iter()
             .any(|(_, withheld)| matches!(withheld, NodeError::Withheld { wait: None, .. }))
@@ -428,8 +472,12 @@ impl Queue {
 
     /// Makes sure that the heartbeat task runs. False if there is no runtime, or if the caller's has ended.
     fn ensure_running(self: &Arc<Self>, engine: &Arc<Engine>) -> bool {
-        let heartbeat =
-            || Heartbeat { queue: Arc::clone(self), engine: Arc::clone(engine), sent: Vec::new() };
+        let heartbeat = || Heartbeat {
+            queue: Arc::clone(self),
+            engine: Arc::clone(engine),
+            sent: Vec::new(),
+            next_poll: Instant::default(),
+        };
         self.scheduler.is_running(engine.clock.now())
             || engine.tasks.runtime().is_some_and(|runtime| self.scheduler.start(heartbeat(), &runtime))
     }
@@ -469,7 +517,7 @@ struct WaiterHandle {
     changed: Notify,
 }
 
-/// One node's last known state, for the error of a caller that gives up.
+/// One node's last known state, mostly for the error of a caller that gives up.
 #[derive(Default)]
 struct NodeView {
     holder: Option<Holder>,
@@ -477,6 +525,8 @@ struct NodeView {
     failing: Option<(NodeError, Instant)>,
     /// Why a lease that it granted does not count yet.
     withheld: Option<NodeError>,
+    /// How often the first waiter must poll, if the node cannot push.
+    poll_interval: Option<Duration>,
 }
 
 impl NodeView {
@@ -496,9 +546,30 @@ struct Heartbeat {
     engine: Arc<Engine>,
     /// The requests in flight.
     sent: Vec<Request>,
+    /// When the first waiter next polls under overload.
+    next_poll: Instant,
 }
 
 impl Heartbeat {
+    /// Lets the first waiter poll the nodes that cannot push. Returns when it does so next, if there are any.
+    ///
+    /// Waiters usually poll less often the further back they have entered. But under overload, most of those
+    /// ahead of them leave, so their turn comes much sooner than that.
+    fn poll_under_overload(&mut self, now: Instant) -> Option<Instant> {
+        let intervals: Vec<_> = self.queue.views.lock().iter().map(|view| view.poll_interval).collect();
+        let shortest = intervals.iter().flatten().min()?;
+
+        if self.next_poll <= now {
+            self.next_poll = now + *shortest;
+            for (index, interval) in intervals.iter().enumerate() {
+                if interval.is_some() {
+                    self.queue.timetable.lock().freed(index, now);
+                }
+            }
+        }
+        Some(self.next_poll)
+    }
+
     fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<(Request, Reply)> {
         for at in 0..self.sent.len() {
             if let Poll::Ready(reply) = self.sent[at].poll(context) {
@@ -526,6 +597,9 @@ impl Job for Heartbeat {
     }
 
     fn run_due(&mut self, now: Instant) -> Option<Instant> {
+        let overload_ends_at = self.queue.load.check_for_end(now);
+        let next_poll = overload_ends_at.and_then(|_| self.poll_under_overload(now));
+
         let mut timetable = self.queue.timetable.lock();
         for index in self.engine.everyone() {
             let parts = timetable.due_places(index, now).into_iter().map(|entry| {
@@ -542,8 +616,10 @@ impl Job for Heartbeat {
                 |index| Request::new(&self.engine, index, RequestKind::Yield, vec![(entry.clone(), number)]);
             self.sent.extend(minority.into_iter().map(request));
         }
-        // The task stays for outstanding replies, even after all waiters have left.
-        timetable.next_look(now).or((!self.sent.is_empty()).then(|| now + LINGER))
+
+        // Even after all waiters have left, the task stays for outstanding replies and until an overload ends.
+        let next = timetable.next_look(now).or((!self.sent.is_empty()).then(|| now + LINGER));
+        next.into_iter().chain(overload_ends_at).chain(next_poll).min()
     }
 
     async fn wait_for_event(&mut self) {

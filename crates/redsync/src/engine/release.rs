@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::clock::until;
 use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned};
 use crate::engine::ending::{Ending, Work};
 use crate::engine::rescue::RescueReport;
@@ -46,10 +47,23 @@ impl TokenState {
         result
     }
 
-    /// Undoes a failed attempt, whose leases would block other clients. Waits for the nodes that have
-    /// certainly granted or queued the token. The other nodes get their release in the background.
-    pub(crate) async fn undo(self: &Arc<Self>) {
-        self.prepare_release(true, self.engine.clock.now()).finish().await;
+    /// Undoes a failed attempt, whose leases would block other clients. Waits until `end` for the nodes that
+    /// have certainly granted or queued the token. The other nodes get their release in the background.
+    pub(crate) async fn undo(self: &Arc<Self>, end: Option<Instant>) {
+        let clock = &*self.engine.clock;
+        let mut votes = self.prepare_release(true, clock.now());
+        until(clock, end, async { while votes.next().await.is_some() {} }).await;
+
+        if votes.is_open() && self.lock().queue_visit.is_some() {
+            // Only these replies show a missed hand-over. A second release would find nothing.
+            let state = Arc::clone(self);
+            self.engine.tasks.run(async move {
+                votes.finish().await;
+                state.retry_release().await;
+            });
+        } else {
+            drop(votes);
+        }
         self.abandon();
     }
 
@@ -207,9 +221,18 @@ impl Release {
     fn record_reply(&mut self, index: usize, returned: Returned<Released>) -> Result<(), NodeError> {
         self.pending.retain(|other| *other != index);
         let released = returned.inspect_err(|_| self.state.lock().leases.release_lost(index))?;
-        self.state.lock().leases.released(index, &released);
+        let mut inner = self.state.lock();
+        inner.leases.released(index, &released);
+        let has_queued = inner.queue_visit.is_some();
+        drop(inner);
+
         match released {
-            Released::Released => Ok(()),
+            Released::Released => {
+                if has_queued {
+                    self.state.record_released_lease();
+                }
+                Ok(())
+            }
             Released::NotHeld | Released::Left => {
                 Err(NodeError::NotHeld { node: self.state.node_name(index) })
             }

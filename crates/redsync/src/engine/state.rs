@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::clock::until;
 use crate::engine::Engine;
+use crate::engine::overload::QueueVisit;
 use crate::engine::renew::{LossWakers, RenewalState};
 use crate::engine::renewer::Deadline;
 use crate::engine::waiters::Waiters;
@@ -55,6 +56,8 @@ pub(super) struct Inner {
     /// Set while nodes may push grants for this token. It keeps their listeners alive, also without a
     /// `Redsync`.
     pub(super) waiters: Option<Arc<Waiters>>,
+    /// Set once the token has left a queue. Boxed, because most tokens never enter one.
+    pub(super) queue_visit: Option<Box<QueueVisit>>,
 }
 
 impl TokenState {
@@ -70,6 +73,7 @@ impl TokenState {
             deadline: None,
             loss_wakers: LossWakers::default(),
             waiters: None,
+            queue_visit: None,
         });
         Arc::new(Self { drawn: engine.clock.now(), engine, config, inner })
     }

@@ -8,11 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use tokio::sync::Notify;
+
 use crate::clock::until;
 use crate::engine::Engine;
 use crate::engine::queue::{Queue, Waiter};
 use crate::engine::state::TokenState;
+use crate::error::Error;
 use crate::node::{Grant, Listener, Node, Succession};
+use crate::protocol::overload::LoadMonitor;
 use crate::protocol::{Instant, LockName, Ticket, Token};
 use crate::sync::Mutex;
 
@@ -25,6 +29,8 @@ pub(crate) struct Waiters {
     listeners: OnceLock<Vec<Arc<GrantListener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Mutex<VecDeque<Token>>,
+    /// Wakes the callers that have left an overloaded queue.
+    shutdown: Notify,
 }
 
 impl Waiters {
@@ -35,6 +41,7 @@ impl Waiters {
             has_queues: AtomicBool::new(false),
             listeners: OnceLock::new(),
             handed_on: Mutex::default(),
+            shutdown: Notify::new(),
         })
     }
 
@@ -98,8 +105,30 @@ impl Waiters {
         self.handed_on.lock().contains(token)
     }
 
-    /// Wakes all waiters, so that they check their state again.
+    /// Records a sign of load on the lock `name`.
+    pub(crate) fn record_load(&self, name: &LockName, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
+        if let Some(queue) = self.queue(name) {
+            queue.record_load(now, record);
+        }
+    }
+
+    /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails at a shutdown.
+    pub(crate) async fn stay_away_until(&self, end: Instant) -> Result<(), Error> {
+        // Created before the check, so that it misses no shutdown.
+        let shutdown = self.shutdown.notified();
+        if self.engine.renewer.is_shut_down() {
+            return Err(Error::ShutDown);
+        }
+
+        match until(&*self.engine.clock, Some(end), shutdown).await {
+            Some(()) => Err(Error::ShutDown),
+            None => Ok(()),
+        }
+    }
+
+    /// Wakes all waiters, so that they notice the shutdown.
     pub(crate) fn wake_all(&self) {
+        self.shutdown.notify_waiters();
         let queues: Vec<Arc<Queue>> = self.queues.lock().values().cloned().collect();
         queues.iter().for_each(|queue| queue.wake_all());
     }

@@ -21,6 +21,7 @@ use crate::lock::guard::Guard;
 use crate::node::{Acquired, Uptime};
 use crate::protocol::course::{Course, Setback, Setbacks, Step};
 use crate::protocol::leases::RequestNumber;
+use crate::protocol::overload::Departure;
 use crate::protocol::{Instant, LockName, Outlook, Race, RequestTimeout, RetryDelay, Ticket, Verdict};
 use crate::settings::{AttemptConfig, Settings};
 use crate::wait::{TryLimit, WaitLimit, WaitMode};
@@ -368,14 +369,18 @@ pub(crate) async fn wait_in_queue(
             step => attempt.finish(step).await,
         };
         let (error, setback) = match finished {
-            Ok(guard) => return Ok(guard),
+            Ok(guard) => {
+                wait.is_waiting = false;
+                return Ok(guard);
+            }
             Err(failed) => failed,
         };
-        let pause = setback.and_then(|setback| wait.pause_after(setback, *tries)).ok_or(error)?;
-        if !pause.is_zero() {
-            engine.clock.sleep_until(engine.clock.now() + pause.min(engine.time_until(end))).await;
+        if let Err(error) = Box::pin(wait.pause_or_fail(error, setback, *tries)).await {
+            wait.record_failure();
+            return Err(error);
         }
-        attempt = wait.begin_again(TryLimit::later(end), tries)?;
+
+        attempt = wait.begin_again(TryLimit::later(end), tries).inspect_err(|_| wait.record_failure())?;
         if !has_tried && !wait.is_contended() {
             attempt.request_leases().await;
         }
@@ -394,6 +399,12 @@ struct QueueWait<'a> {
     has_logged_restart: bool,
     /// True once the caller has been warned that the key is probably not a lock.
     has_warned: bool,
+    /// True from the first entry into the queue until the wait has a result. A drop is then a cancellation.
+    is_waiting: bool,
+    /// Set when the caller leaves an overloaded queue.
+    departure: Option<Departure>,
+    /// True once it has returned to that queue.
+    has_returned: bool,
 }
 
 impl<'a> QueueWait<'a> {
@@ -404,8 +415,19 @@ impl<'a> QueueWait<'a> {
         began: Instant,
         end: Option<Instant>,
     ) -> Self {
-        let setbacks = Setbacks::default();
-        Self { waiters, settings, ticket, began, end, setbacks, has_logged_restart: false, has_warned: false }
+        Self {
+            waiters,
+            settings,
+            ticket,
+            began,
+            end,
+            setbacks: Setbacks::default(),
+            has_logged_restart: false,
+            has_warned: false,
+            is_waiting: false,
+            departure: None,
+            has_returned: false,
+        }
     }
 
     /// Begins an attempt with a new token, which proposes `fence`. Counts it in `tries`.
@@ -448,10 +470,48 @@ impl<'a> QueueWait<'a> {
         self.waiters.is_contended(&self.settings.name, || self.waiters.engine.clock.now())
     }
 
-    /// Returns the back-off before the next attempt. `None` if the caller gives up.
-    fn pause_after(&mut self, setback: Setback, tries: u32) -> Option<Duration> {
+    /// Waits until the next attempt may begin, after one that has failed with `error`. Fails if there is no
+    /// next attempt.
+    async fn pause_or_fail(
+        &mut self,
+        error: Error,
+        setback: Option<Setback>,
+        tries: u32,
+    ) -> Result<(), Error> {
+        if let Some(departure) = self.departure.take() {
+            if let Some(returns_at) = departure.returns_at {
+                self.has_returned = true;
+                return self.waiters.stay_away_until(returns_at).await;
+            }
+            // The caller has left early, but no call fails before its limit.
+            if let Some(end) = self.end {
+                self.waiters.stay_away_until(end).await?;
+            }
+            return Err(error);
+        }
+
+        let engine = &self.waiters.engine;
+        let now = engine.clock.now();
+        let Some(setback) = setback else { return Err(error) };
+        let Some(pause) = self.setbacks.pause_after(setback, tries, self.settings.expiry(), self.end, now)
+        else {
+            return Err(error);
+        };
+        if !pause.is_zero() {
+            engine.clock.sleep_until(now + pause.min(engine.time_until(self.end))).await;
+        }
+        Ok(())
+    }
+
+    /// Records that the wait has ended with an error.
+    fn record_failure(&mut self) {
         let now = self.waiters.engine.clock.now();
-        self.setbacks.pause_after(setback, tries, self.settings.expiry(), self.end, now)
+        let has_timed_out = self.end.is_some_and(|end| end <= now);
+        if self.is_waiting && has_timed_out {
+            let waited = now.saturating_since(self.began);
+            self.waiters.record_load(&self.settings.name, now, |monitor| monitor.record_timeout(waited, now));
+        }
+        self.is_waiting = false;
     }
 
     async fn run(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
@@ -485,6 +545,7 @@ impl<'a> QueueWait<'a> {
                 events::waits_for_restarted(&self.settings.name, wait, &refusal);
             }
         }
+        self.is_waiting = true;
         let mut may_wait_for_itself = self.end.is_none();
         let mut first_requests = waiter.first_requests();
         loop {
@@ -512,7 +573,7 @@ impl<'a> QueueWait<'a> {
                 self.has_warned =
                     events::waits_behind_data(&self.settings.name, &waiter.error(self.began, now));
             }
-            let check_at = waiter.next_check(self.began, now)?;
+            let mut check_at = waiter.next_check(self.began, now)?;
             if !waiter.ensure_running() {
                 return Err(Error::Runtime {
                     reason: "the tokio runtime that waited for the lock has shut down".into(),
@@ -524,12 +585,35 @@ impl<'a> QueueWait<'a> {
             if self.end.is_some_and(|end| end <= now) {
                 return Err(waiter.error(self.began, now));
             }
+
+            // A caller that has joined after its tick stays, because it has had no chance yet.
+            let departure = waiter.departure(self.end, self.has_returned, now);
+            if let Some(departure) = departure.filter(|departure| joined < departure.at) {
+                if departure.at <= now {
+                    self.ticket = waiter.ticket();
+                    self.departure = Some(departure);
+                    return Err(waiter.error(self.began, now));
+                }
+                check_at = check_at.min(departure.at);
+            }
+
             tokio::select! {
                 biased;
                 () = waiter.changed() => {}
                 () = first_requests.next() => {}
                 () = engine.clock.sleep_until(self.end.map_or(check_at, |end| end.min(check_at))) => {}
             }
+        }
+    }
+}
+
+impl Drop for QueueWait<'_> {
+    fn drop(&mut self) {
+        if self.is_waiting {
+            let now = self.waiters.engine.clock.now();
+            let waited = now.saturating_since(self.began);
+            self.waiters
+                .record_load(&self.settings.name, now, |monitor| monitor.record_cancellation(waited, now));
         }
     }
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-use crate::clock::until;
 use crate::engine::caller::Caller;
 use crate::engine::ending::Work;
 use crate::engine::release::MinimumHold;
@@ -82,7 +81,8 @@ impl Guard {
         let clock = &*self.state.engine.clock;
         let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
         // Boxed, to keep the future small for callers that get the lock.
-        self.releases_on_drop = Box::pin(until(clock, end, self.state.undo())).await.is_none();
+        Box::pin(self.state.undo(end)).await;
+        self.releases_on_drop = false;
     }
 
     /// The same guard with the fence that the nodes agreed on, if `F` has one.

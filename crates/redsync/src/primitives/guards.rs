@@ -154,6 +154,18 @@ impl<F> Guards<F> {
         join_all(self.iter().map(Guard::extend)).await.into_iter().collect()
     }
 
+    /// As [`extend`](Self::extend), without waiting for servers that restart. The command needs that time to
+    /// end its process.
+    #[doc(hidden)]
+    pub async fn extend_without_retries(&self) -> Result<(), Error> {
+        self.lost().check()?;
+        let extend = async |guard: &Guard<F>| {
+            guard.state.reconnect().await;
+            guard.state.extend(guard.state.config.timing.expiry).await
+        };
+        join_all(self.iter().map(extend)).await.into_iter().collect()
+    }
+
     /// Releases all locks at once. See [`Guard::unlock`].
     ///
     /// # Errors

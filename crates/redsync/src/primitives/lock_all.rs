@@ -21,7 +21,7 @@ use crate::primitives::guards::{Guards, join_all};
 use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::{Fence, InvalidOption, Outlook};
 use crate::redsync::Redsync;
-use crate::settings::Settings;
+use crate::settings::{QueueRole, Settings};
 use crate::wait::{TryLimit, Wait, WaitLimit};
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
@@ -196,7 +196,10 @@ impl OrderedAcquisition {
         let call = MultiLockCall::begin(&first.redsync.waiters, locks.caller, &mut options)?;
         let settings: Result<Vec<_>, _> =
             locks.mutexes.iter().map(|mutex| mutex.checked(options.clone())).collect();
-        let settings = settings?;
+        let mut settings = settings?;
+        for earlier in settings.iter_mut().rev().skip(1) {
+            earlier.queue_role = QueueRole::BeforeAnotherLock;
+        }
         let witness = settings[0].witness.clone();
         let wanted = settings.into_iter().map(|mut settings| {
             (settings.is_fenced, settings.witness) = (F::IS_FENCED, witness.clone());

@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod calendar;
+pub(crate) mod crowd;
 pub(crate) mod delayed_node;
 pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]

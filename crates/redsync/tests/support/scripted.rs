@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::inspect::Search;
@@ -61,6 +62,7 @@ struct State {
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
     may_fail_over: bool,
+    poll_interval: Option<Duration>,
     list: Option<Vec<Listed>>,
     relay: Option<Relay>,
     requests: Vec<Request>,
@@ -97,6 +99,11 @@ impl Scripted {
         let mut state = self.state();
         state.may_fail_over = true;
         state.uptime = Some(Box::new(|| Box::pin(pending())));
+    }
+
+    /// Lets the node tell its waiters to poll at this interval.
+    pub(crate) fn asks_to_poll(&self, interval: Duration) {
+        self.state().poll_interval = Some(interval);
     }
 
     pub(crate) fn answers(&self, kinds: &[Kind]) {
@@ -244,7 +251,12 @@ impl Node for Scripted {
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
         let request = self.request(Kind::Enter, &places[0].claim, places);
         let (client, places) = (client.clone(), places.to_vec());
-        self.run(&request, |node| async move { node.enter(&client, &places).await })
+        let poll_interval = self.state().poll_interval;
+        self.run(&request, move |node| async move {
+            let mut entered = node.enter(&client, &places).await?;
+            entered.ask_within = entered.ask_within.or(poll_interval);
+            Ok(entered)
+        })
     }
 
     fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {

@@ -76,6 +76,7 @@ pub struct RedisNode {
     has_large_values: AtomicBool,
     /// How many locks in a row were free; see `compare_delete`.
     free_in_a_row: AtomicU32,
+    recently_queued: queue::RecentlyQueued,
     /// False once a release by the server's own command has found a waiter, or was refused.
     may_delete: AtomicBool,
     /// The prefixes of lock names for which the user has all permissions.
@@ -197,6 +198,7 @@ impl RedisNode {
             pushes,
             has_large_values: AtomicBool::new(false),
             free_in_a_row: AtomicU32::new(0),
+            recently_queued: queue::RecentlyQueued::default(),
             may_delete: AtomicBool::new(true),
             permitted: Mutex::default(),
             takeovers: Mutex::default(),

@@ -3,6 +3,9 @@
 //! The client subscribes to its channel first, so that it misses no push. If pushes are impossible or
 //! unreliable, the result tells the waiter how often to poll.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::client::{Command, Messages, Reply};
@@ -32,6 +35,7 @@ impl RedisNode {
             Box::pin(self.check_permissions(name)).await?;
         }
         self.record_attempt(false);
+        self.recently_queued.insert(name);
         let contact = self.push_channel(client, name).await?;
         let keys = &Keys::of(name).all();
         let arguments = |command: Command| {
@@ -100,6 +104,35 @@ impl RedisNode {
             }
         };
         Ok(if is_subscribed { format!("{kind}{channel}") } else { String::new() })
+    }
+}
+
+/// The locks that this client has queued for lately: a direct-mapped cache of the hashes of their names. A
+/// wrong answer only makes one release slower.
+///
+/// It is allocated at the first entry into a queue, so a client without waiters never computes a hash.
+#[derive(Default)]
+pub(crate) struct RecentlyQueued(OnceLock<Box<[AtomicU64]>>);
+
+impl RecentlyQueued {
+    const CAPACITY: usize = 1024;
+
+    fn insert(&self, name: &LockName) {
+        let hashes = self.0.get_or_init(|| (0..Self::CAPACITY).map(|_| AtomicU64::new(0)).collect());
+        let hash = Self::hash(name);
+        hashes[hash as usize % Self::CAPACITY].store(hash, Ordering::Relaxed);
+    }
+
+    pub(crate) fn contains(&self, name: &LockName) -> bool {
+        let Some(hashes) = self.0.get() else { return false };
+        let hash = Self::hash(name);
+        hashes[hash as usize % Self::CAPACITY].load(Ordering::Relaxed) == hash
+    }
+
+    fn hash(name: &LockName) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        name.as_str().hash(&mut hasher);
+        hasher.finish()
     }
 }
 

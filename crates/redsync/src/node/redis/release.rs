@@ -19,7 +19,9 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        if token.is_shared() {
+        // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let releases
+        // overtake each other.
+        if token.is_shared() || self.recently_queued.contains(name) {
             return self.release_by_script(name, token, succession).await;
         }
         match self.compare_delete(name, token).await? {

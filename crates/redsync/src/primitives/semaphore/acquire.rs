@@ -25,7 +25,7 @@ use crate::options::LockOptions;
 use crate::primitives::guards::{Guards, join_all};
 use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::{Holder, Instant, InvalidOption, LockName, Slots};
-use crate::settings::Settings;
+use crate::settings::{QueueRole, Settings};
 use crate::wait::{TryLimit, WaitLimit, WaitMode};
 
 /// One call for permits.
@@ -78,6 +78,8 @@ impl PermitAcquisition {
         let mut door = mutex.checked(door)?;
         (door.is_fenced, door.outage) = (false, slot.expiry());
         door.witness.clone_from(&slot.witness);
+        door.queue_role = QueueRole::BeforeAnotherLock;
+        slot.queue_role = QueueRole::Slot;
         let capacity = CapacityLease::of(&slot, slots)?;
         slot.companion = Some(capacity.claim());
         // Fails if the semaphore's name is too long to derive the names of its slots.
@@ -257,6 +259,9 @@ impl PermitAcquisition {
         }
         // Leaves the other queues, so that further slots go to the next caller.
         drop(waits);
+        if let Some(first) = held.iter().next() {
+            first.state.inherit_queue_visit(&door.state);
+        }
         self.call.top_up(&held).await;
         Ok(Some(held))
     }

@@ -1,0 +1,257 @@
+//! Keeps a lock serving when callers arrive faster than it can serve them (protocol §7).
+//!
+//! In a long queue, the first waiter is always about to give up. Its grant and its departure cross on the
+//! wire, and its release hands the lock to the next waiter, who has just left too. The lock is then busy all
+//! the time and serves nobody: a congestion collapse.
+//!
+//! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick* of the wall
+//! clock before its deadline. The first waiter that stays has a whole tick to receive its grant, and all
+//! nodes choose the same one. No safety rule depends on this.
+//!
+//! A caller that is cancelled from outside has a deadline that the client does not know. The client estimates
+//! it from the callers that were cancelled before; queueing theory calls that time their *patience*. A waiter
+//! leaves shortly before the patience runs out, and returns with its ticket if it is still alive afterwards.
+
+use alloc::collections::VecDeque;
+use core::time::Duration;
+
+use crate::{Instant, Ticket};
+
+/// What one client knows about the load on one lock.
+///
+/// The client records each caller that gives up, and each hand-over that was wasted. It then asks for the
+/// [`departure`](Self::departure) of each waiter.
+#[derive(Debug, Default)]
+pub struct LoadMonitor {
+    /// When the overload began. `None` without overload.
+    overloaded_since: Option<Instant>,
+    /// The hand-overs that were wasted since callers began to give up.
+    missed_hand_overs: u64,
+    /// The latest callers that gave up, oldest first.
+    give_ups: VecDeque<GiveUp>,
+    /// The time that a caller needs for its work. Zero until a cancellation has cut work off.
+    service_time: Duration,
+}
+
+/// A caller in the queue.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// Its ticket, which is the wall clock at its arrival.
+    pub ticket: Ticket,
+    /// When it arrived.
+    pub arrived: Instant,
+    /// When its wait ends, if it has a limit.
+    pub deadline: Option<Instant>,
+    /// True if it needs another lock after this one, and so must keep half a tick for that.
+    pub needs_another_lock: bool,
+    /// True if it has left the queue and returned. It does that only once.
+    pub has_returned: bool,
+}
+
+/// When a waiter leaves the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Departure {
+    /// When it leaves.
+    pub at: Instant,
+    /// When it enters the queue again. `None` if it stays away, and fails at its deadline.
+    pub returns_at: Option<Instant>,
+}
+
+/// An overload that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Overload {
+    /// The time from its detection until the last caller gave up.
+    pub duration: Duration,
+    /// How many hand-overs were wasted.
+    pub missed_hand_overs: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct GiveUp {
+    at: Instant,
+    /// The time since the caller's arrival.
+    after: Duration,
+    is_cancellation: bool,
+}
+
+impl LoadMonitor {
+    /// Records that a caller has reached its deadline after it had `waited`.
+    pub fn record_timeout(&mut self, waited: Duration, now: Instant) {
+        self.record(GiveUp { at: now, after: waited, is_cancellation: false });
+    }
+
+    /// Records that a caller was cancelled after it had `waited`.
+    pub fn record_cancellation(&mut self, waited: Duration, now: Instant) {
+        self.record(GiveUp { at: now, after: waited, is_cancellation: true });
+    }
+
+    /// Records that the lock was handed to a caller that had just left the queue.
+    pub fn record_missed_hand_over(&mut self, now: Instant) {
+        self.expire(now);
+        self.missed_hand_overs += 1;
+
+        if self.missed_hand_overs >= MISSES_UNTIL_OVERLOAD && !self.give_ups.is_empty() {
+            self.overloaded_since.get_or_insert(now);
+        }
+    }
+
+    /// Records that a caller was cancelled after it had `waited` for the lock and `worked` under it. Returns
+    /// true if that counts as a missed hand-over, because the wait took most of the caller's time.
+    pub fn record_cancelled_work(&mut self, waited: Duration, worked: Duration, now: Instant) -> bool {
+        if waited <= worked {
+            return false;
+        }
+
+        self.record_cancellation(waited + worked, now);
+        self.record_missed_hand_over(now);
+
+        // The work takes longer than `worked`. As in a backoff, the estimate doubles until it is enough, and
+        // so all clients arrive at the same one.
+        self.service_time = self.service_time.max(round_up(worked));
+        true
+    }
+
+    /// True while waiters leave on ticks.
+    pub fn is_overloaded(&self, now: Instant) -> bool {
+        self.overload_ends_at().is_some_and(|end| now < end)
+    }
+
+    /// When the overload ends unless another caller gives up. `None` without overload.
+    pub fn overload_ends_at(&self) -> Option<Instant> {
+        self.overloaded_since?;
+        let last = self.give_ups.back()?;
+        Some(last.at + self.quiet_period())
+    }
+
+    /// Forgets everything if no caller has given up for a while. Returns the overload that ends with that, if
+    /// there was one.
+    pub fn expire(&mut self, now: Instant) -> Option<Overload> {
+        let last = self.give_ups.back()?.at;
+        if now < last + self.quiet_period() {
+            return None;
+        }
+
+        let former = core::mem::take(self);
+        Some(Overload {
+            duration: last.saturating_since(former.overloaded_since?),
+            missed_hand_overs: former.missed_hand_overs,
+        })
+    }
+
+    /// Returns when `caller` leaves the queue. `None` if it stays until it is served or gives up, as every
+    /// caller does without overload. `round_trip` is that of the slowest node.
+    pub fn departure(&self, caller: &Caller, round_trip: Duration, now: Instant) -> Option<Departure> {
+        if !self.is_overloaded(now) {
+            return None;
+        }
+
+        let for_good = caller.deadline.map(|deadline| {
+            let limit = deadline.saturating_since(caller.arrived);
+            Departure { at: last_tick(caller, limit, round_trip), returns_at: None }
+        });
+
+        let Some(patience) = self.patience(now).filter(|_| !caller.has_returned) else {
+            return for_good;
+        };
+
+        // The patience is an estimate, so the caller stays away for a margin on both sides of it. Its work
+        // must fit in before the cancellation too.
+        let margin = round_trip.max(TIMER_JITTER);
+        let headroom = margin.max(self.service_time).min(patience / 2);
+        let at = last_tick(caller, patience - headroom, round_trip);
+        let returns_at = caller.arrived + patience + margin;
+        if returns_at <= now {
+            // It has outlived the others already.
+            return for_good;
+        }
+
+        match for_good {
+            Some(last) if last.at <= returns_at => Some(Departure { at: at.min(last.at), returns_at: None }),
+            _ => Some(Departure { at, returns_at: Some(returns_at) }),
+        }
+    }
+
+    fn record(&mut self, give_up: GiveUp) {
+        self.expire(give_up.at);
+        if self.give_ups.len() == GIVE_UPS_KEPT {
+            self.give_ups.pop_front();
+        }
+        self.give_ups.push_back(give_up);
+    }
+
+    /// Estimates after how long the callers at the head of the queue are cancelled. `None` if they are not.
+    ///
+    /// The callers at the head have waited longest, so this is a maximum over a sliding window. A caller that
+    /// is cancelled much sooner than others time out leaves from the middle of the queue, and does no harm.
+    fn patience(&self, now: Instant) -> Option<Duration> {
+        let window = self.quiet_period() * 2;
+        let mut longest = Duration::ZERO;
+        let mut longest_cancelled = None;
+        for give_up in self.give_ups.iter().filter(|give_up| now <= give_up.at + window) {
+            longest = longest.max(give_up.after);
+            if give_up.is_cancellation {
+                longest_cancelled = longest_cancelled.max(Some(give_up.after));
+            }
+        }
+
+        longest_cancelled.filter(|cancelled| *cancelled >= longest / 2)
+    }
+
+    /// How long no caller must give up for the overload to end. With slow work, callers come and go slowly.
+    fn quiet_period(&self) -> Duration {
+        QUIET_PERIOD.max(self.service_time * 4)
+    }
+}
+
+/// Returns the last tick on which `caller` can leave if it may wait for `limit`.
+fn last_tick(caller: &Caller, limit: Duration, round_trip: Duration) -> Instant {
+    // The lock may lose a round trip on each tick, so a tick lasts for several. It is a power of two, so that
+    // clients with different round trips share their ticks. A caller stays for at least half of its limit.
+    let wanted = round_up(MIN_TICK.max(round_trip * ROUND_TRIPS_PER_TICK));
+    let longest = if caller.needs_another_lock { limit / 3 } else { limit / 2 };
+    let tick = wanted.min(round_down(longest));
+
+    let latest = if caller.needs_another_lock { limit.saturating_sub(tick / 2) } else { limit };
+
+    let wall_clock = caller.ticket.as_micros().saturating_add(micros(latest));
+    let since_tick = Duration::from_micros(wall_clock % micros(tick));
+    caller.arrived + latest.saturating_sub(since_tick)
+}
+
+/// The next power of two, in microseconds.
+fn round_up(duration: Duration) -> Duration {
+    Duration::from_micros(micros(duration).checked_next_power_of_two().unwrap_or(1 << 63))
+}
+
+/// The previous power of two, in microseconds. At least one.
+fn round_down(duration: Duration) -> Duration {
+    Duration::from_micros(1 << micros(duration).max(1).ilog2())
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// How many missed hand-overs show an overload. One or two may be chance.
+const MISSES_UNTIL_OVERLOAD: u64 = 3;
+
+/// The overload ends when no caller has given up for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// The length of the window for the patience. It is short, so that the timers that a stall has delayed soon
+/// stop counting.
+const GIVE_UPS_KEPT: usize = 32;
+
+/// How much later than planned a timer may fire.
+const TIMER_JITTER: Duration = Duration::from_millis(5);
+
+/// The least length of a tick, unless the limit is too short for that.
+const ROUND_TRIPS_PER_TICK: u32 = 6;
+
+/// With shorter ticks, the jitter of timers would spread the departures over the whole tick.
+const MIN_TICK: Duration = Duration::from_millis(16);
+
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
