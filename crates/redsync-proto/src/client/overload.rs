@@ -25,8 +25,9 @@ use crate::{Instant, Ticket};
 pub struct LoadMonitor {
     /// When the overload began. `None` without overload.
     overloaded_since: Option<Instant>,
-    /// The hand-overs that were wasted since callers began to give up.
+    /// The hand-overs that were wasted in this overload. Before it, those of the latest series.
     missed_hand_overs: u64,
+    last_miss: Instant,
     /// The latest callers that gave up, oldest first.
     give_ups: VecDeque<GiveUp>,
     /// The time that a caller needs for its work. Zero until a cancellation has cut work off.
@@ -42,7 +43,7 @@ pub struct Caller {
     pub arrived: Instant,
     /// When its wait ends, if it has a limit.
     pub deadline: Option<Instant>,
-    /// True if it needs another lock after this one, and so must keep half a tick for that.
+    /// True if it needs another lock after this one, and so must leave the queue one tick earlier.
     pub needs_another_lock: bool,
     /// True if it has left the queue and returned. It does that only once.
     pub has_returned: bool,
@@ -88,7 +89,12 @@ impl LoadMonitor {
     /// Records that the lock was handed to a caller that had just left the queue.
     pub fn record_missed_hand_over(&mut self, now: Instant) {
         self.expire(now);
+        if self.overloaded_since.is_none() && now >= self.last_miss + self.quiet_period() {
+            // Misses that are far apart are chance.
+            self.missed_hand_overs = 0;
+        }
         self.missed_hand_overs += 1;
+        self.last_miss = now;
 
         if self.missed_hand_overs >= MISSES_UNTIL_OVERLOAD && !self.give_ups.is_empty() {
             self.overloaded_since.get_or_insert(now);
@@ -96,9 +102,10 @@ impl LoadMonitor {
     }
 
     /// Records that a caller was cancelled after it had `waited` for the lock and `worked` under it. Returns
-    /// true if that counts as a missed hand-over, because the wait took most of the caller's time.
+    /// true if that counts as a missed hand-over, because the wait took most of the caller's time. Work of
+    /// a second or more never counts.
     pub fn record_cancelled_work(&mut self, waited: Duration, worked: Duration, now: Instant) -> bool {
-        if waited <= worked {
+        if waited <= worked || worked >= MAX_SERVICE_TIME {
             return false;
         }
 
@@ -206,12 +213,13 @@ impl LoadMonitor {
 /// Returns the last tick on which `caller` can leave if it may wait for `limit`.
 fn last_tick(caller: &Caller, limit: Duration, round_trip: Duration) -> Instant {
     // The lock may lose a round trip on each tick, so a tick lasts for several. It is a power of two, so that
-    // clients with different round trips share their ticks. A caller stays for at least half of its limit.
+    // clients with different round trips share their ticks. A caller stays for at least half of its limit,
+    // or a third if it needs time for another lock.
     let wanted = round_up(MIN_TICK.max(round_trip * ROUND_TRIPS_PER_TICK));
     let longest = if caller.needs_another_lock { limit / 3 } else { limit / 2 };
     let tick = wanted.min(round_down(longest));
 
-    let latest = if caller.needs_another_lock { limit.saturating_sub(tick / 2) } else { limit };
+    let latest = if caller.needs_another_lock { limit.saturating_sub(tick) } else { limit };
 
     let wall_clock = caller.ticket.as_micros().saturating_add(micros(latest));
     let since_tick = Duration::from_micros(wall_clock % micros(tick));
@@ -238,6 +246,10 @@ const MISSES_UNTIL_OVERLOAD: u64 = 3;
 /// The overload ends when no caller has given up for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
+/// The longest work that waiters keep time for. The lock may fall idle while they are away, and they would not
+/// notice.
+const MAX_SERVICE_TIME: Duration = Duration::from_secs(1);
+
 /// The length of the window for the patience. It is short, so that the timers that a stall has delayed soon
 /// stop counting.
 const GIVE_UPS_KEPT: usize = 32;
@@ -246,7 +258,7 @@ const GIVE_UPS_KEPT: usize = 32;
 const TIMER_JITTER: Duration = Duration::from_millis(5);
 
 /// The least length of a tick, unless the limit is too short for that.
-const ROUND_TRIPS_PER_TICK: u32 = 6;
+const ROUND_TRIPS_PER_TICK: u32 = 8;
 
 /// With shorter ticks, the jitter of timers would spread the departures over the whole tick.
 const MIN_TICK: Duration = Duration::from_millis(16);

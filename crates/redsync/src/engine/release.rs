@@ -56,11 +56,8 @@ impl TokenState {
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
             // Only these replies show a missed hand-over. A second release would find nothing.
-            let state = Arc::clone(self);
-            self.engine.tasks.run(async move {
-                votes.finish().await;
-                state.retry_release().await;
-            });
+            let replies = LateReplies { votes: Some(votes), state: Arc::clone(self) };
+            self.engine.tasks.run(replies.wait());
         } else {
             drop(votes);
         }
@@ -253,6 +250,29 @@ impl Drop for Release {
             inner.expected_until = None;
         }
         self.state.expect_no_grants();
+    }
+}
+
+/// The outstanding replies to the release of a waiter whose caller has returned. Nodes that have not confirmed
+/// it when this is dropped get the release again, even if the runtime is ending.
+struct LateReplies<H: OnReply<Released>> {
+    votes: Option<QuorumCall<Released, H>>,
+    state: Arc<TokenState>,
+}
+
+impl<H: OnReply<Released>> LateReplies<H> {
+    async fn wait(mut self) {
+        if let Some(votes) = &mut self.votes {
+            while votes.next().await.is_some() {}
+        }
+    }
+}
+
+impl<H: OnReply<Released>> Drop for LateReplies<H> {
+    fn drop(&mut self) {
+        // First the old request must count as lost, or its nodes would get no new one.
+        self.votes = None;
+        self.state.abandon();
     }
 }
 

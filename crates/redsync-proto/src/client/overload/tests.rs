@@ -44,11 +44,13 @@ fn callers_that_give_up_are_no_overload_by_themselves() {
 }
 
 #[test]
-fn missed_hand_overs_with_quiet_seconds_between_them_are_no_overload() {
+fn missed_hand_overs_that_are_over_a_second_apart_are_no_overload() {
     let mut monitor = LoadMonitor::default();
-    for time in [10_000, 11_100, 12_200, 13_300] {
-        monitor.record_timeout(millis(300), at(time));
-        monitor.record_missed_hand_over(at(time));
+    for time in (10_000..20_000).step_by(100) {
+        monitor.record_timeout(millis(100), at(time));
+        if time % 1_100 == 0 {
+            monitor.record_missed_hand_over(at(time));
+        }
 
         assert!(!monitor.is_overloaded(at(time)));
     }
@@ -72,7 +74,7 @@ fn waiters_leave_on_ticks_in_the_second_half_of_their_limit() {
     for time in 10_000..10_500 {
         let departure = monitor.departure(&caller(time, Some(300)), ROUND_TRIP, at(time)).unwrap();
 
-        assert_eq!(departure.at.as_nanos() % 65_536_000, 0);
+        assert_eq!(departure.at.as_nanos() % 131_072_000, 0);
         assert!((at(time + 150)..=at(time + 300)).contains(&departure.at));
         assert_eq!(departure.returns_at, None);
     }
@@ -124,10 +126,11 @@ fn a_caller_steps_out_once_around_the_time_at_which_others_were_cancelled() {
 }
 
 #[test]
-fn work_that_hangs_until_it_is_cancelled_is_no_missed_hand_over() {
+fn work_that_hangs_or_takes_seconds_is_no_missed_hand_over() {
     let mut monitor = LoadMonitor::default();
     for _ in 0..10 {
         assert!(!monitor.record_cancelled_work(millis(10), millis(290), at(10_000)));
+        assert!(!monitor.record_cancelled_work(millis(40_000), millis(20_000), at(10_000)));
     }
 
     assert!(!monitor.is_overloaded(at(10_000)));

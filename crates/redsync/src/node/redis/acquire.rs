@@ -22,7 +22,7 @@ impl RedisNode {
         if let Some(proposal) = claim.fence {
             return Box::pin(async move {
                 let acquired = self.acquire_fenced(claim, proposal).await;
-                self.record_attempt(matches!(acquired, Ok(Acquired::Granted(_))));
+                self.record_attempt(&claim.name, matches!(acquired, Ok(Acquired::Granted(_))));
                 acquired
             });
         }
@@ -34,7 +34,7 @@ impl RedisNode {
                 Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.set(claim)).await,
                 found => found,
             };
-            self.record_attempt(matches!(found, Ok(Found::Free)));
+            self.record_attempt(&claim.name, matches!(found, Ok(Found::Free)));
             match found {
                 Ok(Found::Free) => Ok(Acquired::Granted(None)),
                 Ok(Found::Value(holder)) if holder != claim.token.as_str().as_bytes() => {

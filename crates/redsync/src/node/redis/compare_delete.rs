@@ -26,8 +26,11 @@ pub(crate) enum Remaining {
 }
 
 impl RedisNode {
-    /// Records whether a request found a lock free of other clients.
-    pub(crate) fn record_attempt(&self, is_free: bool) {
+    /// Records whether a request found the lock `name` free of other clients.
+    pub(crate) fn record_attempt(&self, name: &LockName, is_free: bool) {
+        if is_free {
+            self.recently_queued.remove(name);
+        }
         let count = |run| if is_free { (run < FREE_IN_A_ROW).then_some(run + 1) } else { Some(0) };
         _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
     }

@@ -34,7 +34,7 @@ impl RedisNode {
         if self.needs_permission_check(name) {
             Box::pin(self.check_permissions(name)).await?;
         }
-        self.record_attempt(false);
+        self.record_attempt(name, false);
         self.recently_queued.insert(name);
         let contact = self.push_channel(client, name).await?;
         let keys = &Keys::of(name).all();
@@ -107,8 +107,8 @@ impl RedisNode {
     }
 }
 
-/// The locks that this client has queued for lately: a direct-mapped cache of the hashes of their names. A
-/// wrong answer only makes one release slower.
+/// The locks that this client has queued for since it last found them free: a direct-mapped cache of the
+/// hashes of their names. A wrong answer only makes a release slower.
 ///
 /// It is allocated at the first entry into a queue, so a client without waiters never computes a hash.
 #[derive(Default)]
@@ -121,6 +121,15 @@ impl RecentlyQueued {
         let hashes = self.0.get_or_init(|| (0..Self::CAPACITY).map(|_| AtomicU64::new(0)).collect());
         let hash = Self::hash(name);
         hashes[hash as usize % Self::CAPACITY].store(hash, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove(&self, name: &LockName) {
+        let Some(hashes) = self.0.get() else { return };
+        let hash = Self::hash(name);
+        let entry = &hashes[hash as usize % Self::CAPACITY];
+        if entry.load(Ordering::Relaxed) == hash {
+            entry.store(0, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn contains(&self, name: &LockName) -> bool {

@@ -514,16 +514,21 @@ impl Link {
         // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the
         // client sends INFO each time.
         let [server, replication, memory] = ServerInfo::commands();
-        let pending = live.wire.send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
+        let [pending @ .., stats] =
+            live.wire.send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
         let mut answers = [const { String::new() }; 3];
-        let mut stats = String::new();
-        for (answer, reply) in answers.iter_mut().chain([&mut stats]).zip(pending) {
+        for (answer, reply) in answers.iter_mut().zip(pending) {
             let value = self.shared.on_reply(&live, clock::coarse_now(), reply.await)?;
             match Reply::read(value, self.account()) {
                 Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
                 reply => *answer = replies::text(reply)?,
             }
         }
+
+        // The statistics are optional, so a proxy may refuse them in any words.
+        let stats = self.shared.on_reply(&live, clock::coarse_now(), stats.await)?;
+        let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
+
         let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
             return Ok(Uptime::Unknown);
         };
