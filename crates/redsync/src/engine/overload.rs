@@ -26,6 +26,10 @@ impl Load {
         Self { name: name.clone(), monitor: Mutex::default() }
     }
 
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.monitor.lock().is_overloaded(now)
+    }
+
     pub(super) fn departure(&self, caller: &Caller, round_trip: Duration, now: Instant) -> Option<Departure> {
         self.monitor.lock().departure(caller, round_trip, now)
     }

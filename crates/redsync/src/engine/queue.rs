@@ -260,7 +260,7 @@ pub(super) struct Queue {
     timetable: Mutex<Timetable<Arc<WaiterHandle>>>,
     /// One for each node.
     views: Mutex<Box<[NodeView]>>,
-    load: Load,
+    pub(super) load: Load,
     scheduler: Scheduler,
     /// The owner of this queue, which removes it when the heartbeat task ends.
     waiters: Weak<Waiters>,

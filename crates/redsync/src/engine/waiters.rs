@@ -52,6 +52,10 @@ impl Waiters {
             && self.queue(name).is_some_and(|queue| queue.is_contended(now()))
     }
 
+    pub(crate) fn is_overloaded(&self, name: &LockName, now: Instant) -> bool {
+        self.queue(name).is_some_and(|queue| queue.load.is_overloaded(now))
+    }
+
     /// Adds the token of `state` to its lock's queue, with a ticket that the client drew at `drawn`.
     pub(crate) fn join(self: &Arc<Self>, state: &Arc<TokenState>, ticket: Ticket, drawn: Instant) -> Waiter {
         let engine = &self.engine;

@@ -16,7 +16,7 @@ use crate::lock::acquire::attempt;
 use crate::lock::guard::Guard;
 use crate::options::LockOptions;
 use crate::primitives::guards::Guards;
-use crate::protocol::{Instant, Ticket};
+use crate::protocol::{Instant, RequestTimeout, Ticket};
 use crate::settings::Settings;
 use crate::wait::TryLimit;
 
@@ -59,7 +59,17 @@ impl MultiLockCall {
     /// True if the call should queue without an attempt first, because other callers in this process already
     /// wait for the lock. False if the deadline is too near for queueing.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
-        self.waiters.is_contended(&settings.name, || self.began) && self.time_left() > settings.timeout()
+        if !self.waiters.is_contended(&settings.name, || self.began) {
+            return false;
+        }
+        if self.time_left() > settings.timeout() {
+            return true;
+        }
+
+        // Under overload, the attempts of newcomers would keep taking the later locks from the caller whose turn
+        // it is. So a few round trips are time enough.
+        let least = self.engine.patience(settings, self.limit).max(RequestTimeout::LEAST);
+        self.time_left() > least && self.waiters.is_overloaded(&settings.name, self.began)
     }
 
     /// Extends the leases that need it after a wait in the queue, as far as the deadline allows.

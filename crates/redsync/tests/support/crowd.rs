@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redsync::clock::TokioClock;
 use redsync::node::{Grant, Listener, MemoryNode};
-use redsync::{ErrorKind, LockName, Redsync, Wait};
+use redsync::{ErrorKind, LockName, LockOptions, Redsync, Wait};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -68,7 +68,15 @@ fn clients_on(clients: usize, nodes: usize, can_push: bool) -> Vec<Redsync> {
 
     let client = |_| {
         let nodes: Vec<_> = nodes.iter().map(|node| distant(node, &clock, can_push)).collect();
-        Redsync::builder().restart_guard(false).clock(clock.clone()).nodes(nodes).build().unwrap()
+        // A limit that is shorter than a request's timeout makes callers try before they queue.
+        let options = LockOptions::new().timeout_factor(0.25);
+        Redsync::builder()
+            .lock_options(options)
+            .restart_guard(false)
+            .clock(clock.clone())
+            .nodes(nodes)
+            .build()
+            .unwrap()
     };
     (0..clients).map(client).collect()
 }
