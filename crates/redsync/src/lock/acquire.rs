@@ -243,7 +243,7 @@ struct InFlight<'a, H: OnReply<Vote>> {
 
 impl<H: OnReply<Vote>> Drop for InFlight<'_, H> {
     fn drop(&mut self) {
-        if let Some(votes) = self.votes.take() {
+        if let Some(votes) = self.votes.take_if(|votes| votes.is_open()) {
             let is_urgent = !votes.is_reached() || self.state.needs_fence();
             self.state.handle_late_grants(votes, is_urgent);
         }

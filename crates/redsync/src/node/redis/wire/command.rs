@@ -31,6 +31,7 @@ impl Command {
     }
 
     /// The command `name`, with room for this many arguments and bytes.
+    #[inline]
     pub(crate) fn with_room(name: &str, arguments: usize, bytes: usize) -> Self {
         /// The length of a part, and the line ends.
         const FRAME: usize = 8;
@@ -48,6 +49,7 @@ impl Command {
 
     /// Returns the command with one more argument.
     #[must_use]
+    #[inline]
     pub fn arg(mut self, argument: impl AsRef<[u8]>) -> Self {
         let argument = argument.as_ref();
         self.begin_part(argument.len());
@@ -58,12 +60,14 @@ impl Command {
 
     /// Returns the command with one more argument: a decimal number.
     #[must_use]
+    #[inline]
     pub fn number(self, number: u64) -> Self {
         let mut digits = [0; 20];
         self.arg(decimal(number, &mut digits))
     }
 
     /// Adds one argument that consists of these parts.
+    #[inline]
     pub(crate) fn joined(mut self, parts: &[&str]) -> Self {
         self.begin_part(parts.iter().map(|part| part.len()).sum());
         // Most keys have an empty part, and a call of `memcpy` costs more than this test.
@@ -74,6 +78,7 @@ impl Command {
         self
     }
 
+    #[inline(always)]
     fn begin_part(&mut self, length: usize) {
         self.count += 1;
         write_head(b'$', length, &mut self.parts);
@@ -138,7 +143,7 @@ impl<'a> Iterator for Parts<'a> {
 impl ExactSizeIterator for Parts<'_> {}
 
 /// Writes a length or count, as it stands before a text or an array.
-#[inline]
+#[inline(always)]
 fn write_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     let digit = |number: usize| b'0' + (number % 10) as u8;
     match number {
