@@ -163,7 +163,7 @@ impl World {
 
         match (state, self.scenario.limit) {
             (State::Waiting | State::Away, Limit::Deadline) => {
-                self.monitor(number).record_timeout(waited, now)
+                self.monitor(number).record_timeout(waited, now);
             }
             (State::Waiting | State::Away, _) => self.monitor(number).record_cancellation(waited, now),
             (State::Working(since), Limit::CancelAll | Limit::CancelAllBeforeDeadline) => {
