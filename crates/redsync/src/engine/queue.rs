@@ -5,6 +5,8 @@
 //! says so. Replies and pushed grants are recorded in each waiter's [`TokenState`], and the caller is woken
 //! once it has a majority or must start over.
 
+mod heartbeat;
+
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -13,20 +15,20 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::clock::{Clock, until};
+use self::heartbeat::{Heartbeat, Reply, Request};
 use crate::engine::Engine;
-use crate::engine::broadcast::{Count, uptime_if};
+use crate::engine::broadcast::Count;
 use crate::engine::overload::Load;
 use crate::engine::state::TokenState;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::node::{Entered, Grant, Holder, NodeFault, Place, Placed, Remedy, Uptime};
+use crate::node::{Entered, Grant, Holder, Place, Placed, Remedy, Uptime};
 use crate::protocol::leases::{NextMove, Push, RequestNumber};
 use crate::protocol::overload::{Caller, Departure, LoadMonitor};
-use crate::protocol::timetable::{Asked, CLOCK_MARGIN, LINGER, Timetable};
+use crate::protocol::timetable::{Asked, CLOCK_MARGIN, Timetable};
 use crate::protocol::{Fence, Instant, LockName, Ticket, Token};
-use crate::runtime::scheduler::{Job, Scheduler};
+use crate::runtime::scheduler::Scheduler;
 use crate::settings::QueueRole;
 use crate::sync::Mutex;
 use crate::wait::WaitLimit;
@@ -472,14 +474,11 @@ impl Queue {
 
     /// Makes sure that the heartbeat task runs. False if there is no runtime, or if the caller's has ended.
     fn ensure_running(self: &Arc<Self>, engine: &Arc<Engine>) -> bool {
-        let heartbeat = || Heartbeat {
-            queue: Arc::clone(self),
-            engine: Arc::clone(engine),
-            sent: Vec::new(),
-            next_poll: Instant::default(),
-        };
         self.scheduler.is_running(engine.clock.now())
-            || engine.tasks.runtime().is_some_and(|runtime| self.scheduler.start(heartbeat(), &runtime))
+            || engine
+                .tasks
+                .runtime()
+                .is_some_and(|runtime| self.scheduler.start(Heartbeat::new(self, engine), &runtime))
     }
 
     pub(super) fn forget(&self, token: &Token, now: Instant) {
@@ -539,202 +538,6 @@ impl NodeView {
         }
     }
 }
-
-/// The task that renews the queue entries of one lock and sends its yields.
-struct Heartbeat {
-    queue: Arc<Queue>,
-    engine: Arc<Engine>,
-    /// The requests in flight.
-    sent: Vec<Request>,
-    /// When the first waiter next polls under overload.
-    next_poll: Instant,
-}
-
-impl Heartbeat {
-    /// Lets the first waiter poll the nodes that cannot push. Returns when it does so next, if there are any.
-    ///
-    /// Waiters usually poll less often the further back they have entered. But under overload, most of those
-    /// ahead of them leave, so their turn comes much sooner than that.
-    fn poll_under_overload(&mut self, now: Instant) -> Option<Instant> {
-        let intervals: Vec<_> = self.queue.views.lock().iter().map(|view| view.poll_interval).collect();
-        let shortest = intervals.iter().flatten().min()?;
-
-        if self.next_poll <= now {
-            self.next_poll = now + *shortest;
-            for (index, interval) in intervals.iter().enumerate() {
-                if interval.is_some() {
-                    self.queue.timetable.lock().freed(index, now);
-                }
-            }
-        }
-        Some(self.next_poll)
-    }
-
-    fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<(Request, Reply)> {
-        for at in 0..self.sent.len() {
-            if let Poll::Ready(reply) = self.sent[at].poll(context) {
-                return Poll::Ready((self.sent.swap_remove(at), reply));
-            }
-        }
-        Poll::Pending
-    }
-
-    /// Allows the next batch of renewals to the node of `request`. Each node has only one batch in flight.
-    fn reopen_node(&self, request: &Request) {
-        if !request.is_yield() {
-            self.queue.timetable.lock().reopen(request.index);
-        }
-    }
-}
-
-impl Job for Heartbeat {
-    fn scheduler(&self) -> &Scheduler {
-        &self.queue.scheduler
-    }
-
-    fn clock(&self) -> &Arc<dyn Clock> {
-        &self.engine.clock
-    }
-
-    fn run_due(&mut self, now: Instant) -> Option<Instant> {
-        let overload_ends_at = self.queue.load.check_for_end(now);
-        let next_poll = overload_ends_at.and_then(|_| self.poll_under_overload(now));
-
-        let mut timetable = self.queue.timetable.lock();
-        for index in self.engine.everyone() {
-            let parts = timetable.due_places(index, now).into_iter().map(|entry| {
-                let number = entry.waiter.state.register_enter(&[index]);
-                (entry, number)
-            });
-            if parts.len() > 0 {
-                self.sent.push(Request::new(&self.engine, index, RequestKind::Enter, parts.collect()));
-            }
-        }
-        while let Some(entry) = timetable.due_yield(now) {
-            let Some((number, minority)) = entry.waiter.state.yield_minority() else { continue };
-            let request =
-                |index| Request::new(&self.engine, index, RequestKind::Yield, vec![(entry.clone(), number)]);
-            self.sent.extend(minority.into_iter().map(request));
-        }
-
-        // Even after all waiters have left, the task stays for outstanding replies and until an overload ends.
-        let next = timetable.next_look(now).or((!self.sent.is_empty()).then(|| now + LINGER));
-        next.into_iter().chain(overload_ends_at).chain(next_poll).min()
-    }
-
-    async fn wait_for_event(&mut self) {
-        let (request, reply) = poll_fn(|context| self.poll_reply(context)).await;
-        self.reopen_node(&request);
-        self.queue.handle_reply(&self.engine, &request, reply);
-    }
-
-    fn take_over(&mut self, now: Instant) {
-        // The replies to the previous task's requests may never be handled, so all entries are renewed at
-        // once.
-        for index in self.engine.everyone() {
-            let mut timetable = self.queue.timetable.lock();
-            timetable.reopen(index);
-            timetable.interrupted(index, now);
-        }
-        for handle in self.queue.handles().iter().filter(|handle| handle.state.yields_lost()) {
-            handle.changed.notify_one();
-        }
-    }
-
-    fn abandon(&mut self) {
-        // A waiter in another runtime restarts the task there when it wakes.
-        self.queue.wake_all();
-    }
-}
-
-impl Drop for Heartbeat {
-    fn drop(&mut self) {
-        // Another task may have taken over while requests were in flight. They finish in the background, so
-        // that they do not hold it up.
-        for request in std::mem::take(&mut self.sent) {
-            self.reopen_node(&request);
-            self.engine.tasks.run(Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request));
-        }
-        self.queue.scheduler.wake_at(self.engine.clock.now());
-        if let Some(waiters) = self.queue.waiters.upgrade() {
-            waiters.close(&self.queue.name);
-        }
-    }
-}
-
-/// A request in flight to one node: a batch of queue entries, or one yield.
-struct Request {
-    index: usize,
-    kind: RequestKind,
-    parts: Vec<Part>,
-    reply: Pin<Box<dyn Future<Output = Reply> + Send>>,
-    is_answered: bool,
-}
-
-impl Request {
-    fn new(engine: &Engine, index: usize, kind: RequestKind, parts: Vec<Part>) -> Self {
-        let place = |(entry, number): &Part| entry.waiter.state.queue_entry(entry.ticket, *number);
-        let places: Vec<Place> = parts.iter().map(place).collect();
-        let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
-        let timeout = configs.clone().map(|config| config.timing.timeout).max().unwrap_or_default();
-        let has_restart_guard = configs.any(|config| config.settings.restart_guard);
-        let (node, client) = (Arc::clone(&engine.nodes[index]), engine.client.clone());
-        let (clock, deadline) = (Arc::clone(&engine.clock), engine.clock.now() + timeout);
-        let reply = async move {
-            let answer = async {
-                let entered = match kind {
-                    RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
-                    _ => node.enter(&client, &places).await?,
-                };
-                if entered.places.len() != places.len() {
-                    return Err(NodeFault::nonsense("the node answered for another number of places"));
-                }
-                let has_granted = entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_)));
-                Ok((
-                    entered,
-                    uptime_if(has_restart_guard && has_granted, &*node, &places[0].claim.name).await?,
-                ))
-            };
-            until(&*clock, Some(deadline), answer)
-                .await
-                .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: timeout })?
-                .map_err(|source| NodeError::Failed { node: node.to_string(), source })
-        };
-        Self { index, kind, parts, reply: Box::pin(reply), is_answered: false }
-    }
-
-    const fn is_yield(&self) -> bool {
-        matches!(self.kind, RequestKind::Yield)
-    }
-
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
-        let reply = self.reply.as_mut().poll(context);
-        self.is_answered |= reply.is_ready();
-        reply
-    }
-}
-
-/// Records a lost reply if the runtime ends first. A waiter whose yield is lost is woken, because it needs a
-/// new token.
-impl Drop for Request {
-    fn drop(&mut self) {
-        if self.is_answered {
-            return;
-        }
-        for (entry, number) in &self.parts {
-            entry.waiter.state.reply_lost(self.index, *number);
-            if self.is_yield() {
-                entry.waiter.changed.notify_one();
-            }
-        }
-    }
-}
-
-/// One waiter's entry in a request, and the number under which its token registered the request.
-type Part = (Asked<Arc<WaiterHandle>>, RequestNumber);
-
-/// A node's reply, with its uptime.
-type Reply = Result<(Entered, Uptime), NodeError>;
 
 impl TokenState {
     /// Records that nodes may push grants for this token to `waiters`.
