@@ -1,8 +1,8 @@
 //! Keeps a lock serving when callers arrive faster than it can serve them (protocol §7).
 //!
 //! In a long queue, the first waiter is always about to give up. Its grant and its departure cross on the
-//! wire, and its release hands the lock to the next waiter, who has just left too. The lock is then busy all
-//! the time and serves nobody: a congestion collapse.
+//! wire, and its release hands the lock to the next waiter, who has just left too. The lock is then always
+//! held, but no caller gets to run its work. Networks call this congestion collapse.
 //!
 //! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick* of the wall
 //! clock before its deadline. The first waiter that stays has a whole tick to receive its grant, and all

@@ -207,7 +207,8 @@ fn uniform(state: &mut u64) -> f64 {
 
 /// Each kind of limit, with one client and with four, for three seeds or for `REDSYNC_SEED`.
 fn scenarios(load: f64) -> Vec<Scenario> {
-    let seeds = std::env::var("REDSYNC_SEED").map_or(vec![1, 2, 3], |seed| vec![seed.parse().unwrap()]);
+    let seeds = std::env::var("REDSYNC_SEED")
+        .map_or(vec![1, 2, 3], |seed| vec![seed.parse().expect("REDSYNC_SEED is a number")]);
     let limits = [Limit::Deadline, Limit::CancelWait, Limit::CancelAll, Limit::CancelAllBeforeDeadline];
 
     let mut scenarios = Vec::new();

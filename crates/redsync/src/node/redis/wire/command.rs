@@ -1,5 +1,7 @@
 //! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy of its
 //! bytes.
+//!
+//! Most of the builder is inlined. `redsync-bench cost` shows what that saves: about 2 % of a pair.
 
 use std::fmt;
 
