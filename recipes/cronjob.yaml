@@ -18,7 +18,7 @@ spec:
             - name: report
               # Your image, with the static `redsync` on its path.
               image: report:1
-              command: ["redsync", "once", "--schedule", "TZ=UTC 0 * * * *", "--max-hold", "50m", "report", "--"]
+              command: ["redsync", "once", "--schedule", "TZ=UTC 0 * * * *", "--wait", "55m", "--max-hold", "50m", "report", "--"]
               args: ["echo", "makes the report"]
               env:
                 - name: REDSYNC_NODES

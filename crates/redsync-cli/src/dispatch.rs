@@ -11,7 +11,8 @@ use futures_util::FutureExt;
 
 use crate::cli::{self, Cli, Command};
 use crate::commands::{
-    ask, completions, doctor, force_unlock, hold, lead, leader, lease, ls, man, once, run, status,
+    ask, completions, doctor, force_unlock, hold, jobs, lead, leader, lease, ls, man, once, run, schedule,
+    status,
 };
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
@@ -62,6 +63,8 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
         command,
         Command::Status(_)
             | Command::Ls(_)
+            | Command::Jobs(_)
+            | Command::Schedule(_)
             | Command::Leader(_)
             | Command::Doctor
             | Command::Man
@@ -71,6 +74,7 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
     let exit = if is_read_only && failure.is_broken_pipe() { failure.exit } else { report.failure(failure) };
     let code_is_answer = match command {
         Command::Status(args) => args.exit_code,
+        Command::Jobs(args) => args.check,
         command => matches!(command, Command::Leader(_) | Command::Doctor),
     };
     if code_is_answer { exit.without_code_1() } else { exit }
@@ -80,6 +84,7 @@ fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
     match &cli.command {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
+        Command::Schedule(args) => schedule::schedule(args, report),
         command => {
             cli::limits::check(command)?;
             has_room_for_files()?;
@@ -212,6 +217,7 @@ async fn manage(fleet: &Fleet, Cli { command, global }: &Cli, report: &Report) -
         Command::Unlock(args) if args.force => force_unlock::unlock(fleet, args, report).await,
         Command::Unlock(args) => lease::unlock(fleet, global, args, report).await,
         Command::Ask(args) => ask::ask(fleet, args, report).await,
+        Command::Jobs(args) => jobs::jobs(fleet, args, report).await,
         Command::Status(args) => {
             with_health_warnings(status::status(fleet, args, report), fleet, report).await
         }

@@ -46,8 +46,8 @@ pub(crate) const EXAMPLES: &[Example] = &[
 ];
 
 pub(crate) const ONCE: Example = Example {
-    purpose: "From cron at 02:30 on all machines: one report each night, no mail.",
-    script: "redsync once -q --node redis://10.0.0.1 --schedule '30 2 * * *' report make",
+    purpose: "At 02:30 on all machines: one report each night. In cron, write its path.",
+    script: "redsync once -q --wait 6h --schedule '30 2 * * *' report -- make",
 };
 
 pub(crate) const RUN: Example = Example {

@@ -16,6 +16,7 @@ mod forcing;
 mod full_stderr;
 mod hold;
 mod hung_nodes;
+mod jobs;
 mod lead;
 mod leases;
 mod liars;

@@ -264,6 +264,14 @@ impl Error {
         Remedy::of_too_many(nodes.iter().filter_map(NodeError::remedy), Quorum::of(*total).ok()?)
     }
 
+    /// True if so many nodes refuse a job because of a clock that no majority is left.
+    fn is_about_clock(&self) -> bool {
+        let Self::NoQuorum { total, nodes, .. } = self else { return false };
+        // A fault with a remedy is about the clock of a local store, and not about a job.
+        let is_about_clock = |node: &&NodeError| matches!(node, NodeError::Failed { source, .. } if source.code() == Some("CLOCK") && source.remedy().is_none());
+        nodes.iter().filter(is_about_clock).count() > total - Quorum::majority_of(*total)
+    }
+
     /// The nodes that did not agree. Empty if no request was sent.
     pub fn nodes(&self) -> &[NodeError] {
         match self {
@@ -343,6 +351,11 @@ impl fmt::Display for Error {
                     write!(f, ", and others failed{}", Nodes(&failed))?;
                 }
                 f.write_str("; use run_if_unknown to run or skip it")
+            }
+            Self::NoQuorum { name: Some(name), nodes, is_about_record: false, .. }
+                if self.is_about_clock() =>
+            {
+                write!(f, "a clock keeps job {name:?} from running{}", Nodes(nodes))
             }
             Self::NoQuorum { name, operation, total, nodes, is_about_record, .. } => {
                 match name {

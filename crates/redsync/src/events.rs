@@ -1,7 +1,7 @@
 //! Events for operators (`tracing`) and metrics (feature `metrics`).
 //!
 //! All names are here and in `docs/monitoring.md`. Names and fields are stable. Events contain the lock's
-//! name; metrics never have it as a label, because there may be millions of locks.
+//! name. Only the metrics of a job's loop have it as a label, because there may be millions of locks.
 //!
 //! Units: event fields with a time are whole milliseconds and end in `_ms`. Metrics with a time are in
 //! seconds and end in `_seconds`.
@@ -14,6 +14,8 @@ use crate::error::{Error, ErrorKind, NodeError};
 use crate::node::Node;
 #[cfg(feature = "redis")]
 use crate::node::NodeFault;
+#[cfg(feature = "schedule")]
+use crate::protocol::ScheduledTime;
 use crate::protocol::overload::Overload;
 use crate::protocol::words::clean;
 use crate::protocol::{Fence, LockName};
@@ -192,9 +194,48 @@ pub(crate) fn job_in_doubt(lock: &LockName, runs: bool) {
     tracing::warn!(lock = %Shown(lock), runs, "job is in doubt");
 }
 
+/// A call is skipped because of a run under another schedule.
+pub(crate) fn job_has_two_schedules(lock: &LockName) {
+    tracing::warn!(lock = %Shown(lock), "job ran under another schedule");
+}
+
+/// Names a job whose loop runs in this process. A program has few loops, so their metrics can have these labels.
 #[cfg(feature = "schedule")]
-pub(crate) fn scheduled_run_failed(lock: &LockName, scheduled: Duration, error: &str) {
-    tracing::warn!(lock = %Shown(lock), scheduled = scheduled.as_secs(), ?error, "job failed");
+pub(crate) struct JobLabels {
+    name: LockName,
+    #[cfg_attr(not(feature = "metrics"), expect(dead_code, reason = "events leave the prefix out"))]
+    prefix: Option<String>,
+}
+
+#[cfg(feature = "schedule")]
+impl JobLabels {
+    pub(crate) fn new(name: &LockName, prefix: Option<&str>) -> Self {
+        Self { name: name.clone(), prefix: prefix.map(str::to_owned) }
+    }
+}
+
+/// A loop knows that `due` is the first scheduled time since its job's last success.
+#[cfg(feature = "schedule")]
+pub(crate) fn job_due(job: &JobLabels, due: u64) {
+    metric::job_due(job, due);
+}
+
+#[cfg(feature = "schedule")]
+pub(crate) fn job_started(job: &JobLabels, scheduled: u64) {
+    tracing::info!(lock = %Shown(&job.name), scheduled, "job started");
+}
+
+#[cfg(feature = "schedule")]
+pub(crate) fn job_succeeded(job: &JobLabels, time: ScheduledTime, took: Duration) {
+    tracing::info!(lock = %Shown(&job.name), scheduled = time.time, took_ms = millis(took), "job succeeded");
+    metric::job_run(job, "succeeded");
+    metric::job_due(job, time.until);
+}
+
+#[cfg(feature = "schedule")]
+pub(crate) fn scheduled_run_failed(job: &JobLabels, scheduled: Duration, error: &str) {
+    tracing::warn!(lock = %Shown(&job.name), scheduled = scheduled.as_secs(), ?error, "job failed");
+    metric::job_run(job, "failed");
 }
 
 #[cfg(feature = "schedule")]
@@ -283,7 +324,7 @@ pub(crate) enum LossReason {
 }
 
 impl LossReason {
-    const fn text(self) -> &'static str {
+    pub(crate) const fn text(self) -> &'static str {
         match self {
             Self::Gone => "a renewal found the key gone",
             Self::GoneAtRelease => "the release found the key gone",
@@ -459,6 +500,45 @@ mod metric {
         both!(metrics::counter!(RENEWALS_TOTAL, "outcome" => outcome).increment(1));
     }
 
+    #[cfg(feature = "schedule")]
+    pub(super) fn job_due(job: &super::JobLabels, due: u64) {
+        const NAME: &str = "redsync_job_due_timestamp_seconds";
+        const DESCRIPTION: &str = "The first scheduled time of a job since its last success.";
+
+        both!(metrics::describe_gauge!(NAME, metrics::Unit::Seconds, DESCRIPTION));
+        both!(metrics::gauge!(NAME, &job_labels(job)).set(Duration::from_secs(due)));
+
+        // An alert sees the first increase of a counter only if that was 0 before.
+        for outcome in ["succeeded", "failed"] {
+            count_job_runs(job, outcome, 0);
+        }
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) fn job_run(job: &super::JobLabels, outcome: &'static str) {
+        count_job_runs(job, outcome, 1);
+    }
+
+    #[cfg(feature = "schedule")]
+    fn count_job_runs(job: &super::JobLabels, outcome: &'static str, runs: u64) {
+        const NAME: &str = "redsync_job_runs_total";
+        const DESCRIPTION: &str = "Runs of a job by this process, by outcome.";
+
+        let mut labels = job_labels(job);
+        labels.push(("outcome", outcome.to_owned()));
+        both!(metrics::describe_counter!(NAME, metrics::Unit::Count, DESCRIPTION));
+        both!(metrics::counter!(NAME, &labels).increment(runs));
+    }
+
+    #[cfg(feature = "schedule")]
+    fn job_labels(job: &super::JobLabels) -> Vec<(&'static str, String)> {
+        let mut labels = vec![("name", job.name.as_str().to_owned())];
+        if let Some(prefix) = &job.prefix {
+            labels.push(("prefix", prefix.clone()));
+        }
+        labels
+    }
+
     pub(super) fn fences_differ() {
         both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(1));
     }
@@ -511,6 +591,10 @@ mod metric {
     pub(super) const fn describe(_: &[Arc<dyn Node>]) {}
     pub(super) fn acquisition(_: &'static str, _: impl FnOnce() -> Duration) {}
     pub(super) const fn renewal(_: &'static str) {}
+    #[cfg(feature = "schedule")]
+    pub(super) const fn job_due(_: &super::JobLabels, _: u64) {}
+    #[cfg(feature = "schedule")]
+    pub(super) const fn job_run(_: &super::JobLabels, _: &'static str) {}
     pub(super) const fn fences_differ() {}
     pub(super) const fn missed_hand_over() {}
     pub(super) const fn loss() {}

@@ -1,6 +1,6 @@
 //! Read-only views of locks: what [`Redsync::inspect`](crate::Redsync::inspect),
-//! [`Redsync::list`](crate::Redsync::list) and [`Redsync::health_warnings`](crate::Redsync::health_warnings)
-//! return.
+//! [`Redsync::list`](crate::Redsync::list), [`Redsync::jobs`](crate::Redsync::jobs) and
+//! [`Redsync::health_warnings`](crate::Redsync::health_warnings) return.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -25,10 +25,14 @@
 //! take the lock.
 
 pub use crate::admin::inspect::{HealthWarning, Inspection, LockState, NodeReport};
+pub use crate::admin::job_state::{Job, JobAttempt, JobOutcome, JobState};
 pub use crate::admin::list::{ListedLock, Listing};
 pub use crate::admin::semaphore::SemaphoreInspection;
 pub use crate::node::list::Search;
 pub use crate::node::place::QueueEntry;
 pub use crate::primitives::election::{Leader, LeaderState, Observer};
 pub use crate::primitives::once::LastRun;
+#[cfg(feature = "schedule")]
+#[doc(hidden)]
+pub use crate::primitives::once::repeat::next_times;
 pub use crate::protocol::{Holder, Pattern, Slots, TimeLeft};

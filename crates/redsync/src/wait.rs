@@ -38,6 +38,8 @@ pub struct Wait {
     limit: WaitLimit,
     delay: Option<Delay>,
     has_whole_first_try: bool,
+    /// True if a job with a schedule has this from its client. Any wait that the program sets has false.
+    pub(crate) is_client_default: bool,
 }
 
 /// How the limit of a wait applies to one try.
@@ -93,7 +95,12 @@ pub(crate) enum WaitMode {
 impl Wait {
     /// Waits as long as it takes. The default.
     pub const fn forever() -> Self {
-        Self { limit: WaitLimit::Unbounded, delay: None, has_whole_first_try: false }
+        Self {
+            limit: WaitLimit::Unbounded,
+            delay: None,
+            has_whole_first_try: false,
+            is_client_default: false,
+        }
     }
 
     /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync:
@@ -109,7 +116,12 @@ impl Wait {
     ///
     /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
-        Self { limit: WaitLimit::UpTo(duration), delay: None, has_whole_first_try: false }
+        Self {
+            limit: WaitLimit::UpTo(duration),
+            delay: None,
+            has_whole_first_try: false,
+            is_client_default: false,
+        }
     }
 
     /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between them. Go's
@@ -117,7 +129,12 @@ impl Wait {
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
-        Self { limit: WaitLimit::Tries(tries), delay: None, has_whole_first_try: false }
+        Self {
+            limit: WaitLimit::Tries(tries),
+            delay: None,
+            has_whole_first_try: false,
+            is_client_default: false,
+        }
     }
 
     /// Polls with this pause between two tries: more than zero, up to an hour.
@@ -183,6 +200,15 @@ impl Wait {
             }
             _ => TryLimit::None,
         }
+    }
+}
+
+#[cfg(feature = "schedule")]
+impl Wait {
+    /// The wait of a job's loop while another machine runs the job. A client's default limit is meant for
+    /// request handlers, and would keep this machine from taking over.
+    pub(crate) fn for_standby(self) -> Self {
+        if self.is_client_default { Self { limit: WaitLimit::Unbounded, ..self } } else { self }
     }
 }
 

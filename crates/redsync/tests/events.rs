@@ -12,6 +12,7 @@ use std::time::Duration;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use redsync::{Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers};
+use support::calendar::{Calendar, START};
 use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
 use support::{DEADLINE, over};
 use tracing::field::{Field, Visit};
@@ -826,4 +827,28 @@ fn a_release_that_is_sent_again_counts_no_loss() {
     });
 
     assert_eq!((log.named("lock lost").len(), server.get("orders")), (0, None));
+}
+
+#[test]
+fn the_loop_of_a_job_reports_each_run_and_when_the_job_is_due() {
+    let story = || async {
+        tokio::time::pause();
+        let calendar = Calendar::new();
+        let job = calendar.client(&calendar.nodes(1)).once_at("dump", "TZ=UTC @hourly");
+        let fails_at_two = async |time: Duration| {
+            if time.as_secs() == START + 2 * 3_600 { Err("disk full") } else { Ok(()) }
+        };
+        job.repeat(calendar.at(2.5 * 3_600.0), fails_at_two).await.unwrap();
+    };
+
+    let log = log_of(story);
+    let metrics = metrics_of(story);
+
+    let hour_of = |event: &Recorded| (event.fields["scheduled"].parse::<u64>().unwrap() - START) / 3_600;
+    assert_eq!(log.named("job started").iter().map(hour_of).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(hour_of(&log.only("job succeeded")), 1);
+    assert_eq!(hour_of(&log.only("job failed")), 2);
+    assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=succeeded}"] as u64, 1);
+    assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=failed}"] as u64, 1);
+    assert_eq!(metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64, START + 2 * 3_600);
 }

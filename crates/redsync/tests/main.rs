@@ -27,6 +27,7 @@ mod guards;
 mod histories;
 mod hold_at_least;
 mod inspection;
+mod jobs;
 mod late_messages;
 mod leases;
 mod listing;

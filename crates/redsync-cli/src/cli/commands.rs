@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::options::{
-    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnceArgs,
-    RunArgs, Shell, StatusArgs, UnlockArgs,
+    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs,
+    OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, UnlockArgs,
 };
 use crate::version;
 
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     /// that. Without --wait, a caller that still waits at the next time exits with 75, or with --every after
     /// one period.
     ///
-    /// The nodes keep a record of the last run, and `redsync status NAME` shows it. FLUSHDB and eviction
+    /// The nodes keep a record of the last run, and `redsync jobs` shows how it ended. FLUSHDB and eviction
     /// remove it without a trace. To repeat a job by hand, use `redsync run NAME`.
     #[command(override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
                                 redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...",
@@ -49,6 +49,21 @@ pub(crate) enum Command {
               mut_arg("at_least", |at_least| at_least.hide(true)), mut_arg("and", |and| and.hide(true)),
               mut_arg("slots", |slots| slots.hide(true)), mut_arg("permits", |permits| permits.hide(true)))]
     Once(OnceArgs),
+    /// List the scheduled jobs: ok, running, failed or overdue
+    ///
+    /// A job is failed if an attempt has failed or crashed, and none has succeeded since. It is overdue if its
+    /// next time has not started within --grace. Jobs in trouble come first.
+    ///
+    /// The list has the jobs of `once --schedule` and of the library, but not those of `once --every`. A job
+    /// vanishes if the nodes lose their data, and 30 days after its next time. So name your jobs in a monitor:
+    /// `redsync jobs --check dump sync`.
+    ///
+    /// Patterns are those of `ls`. A plain name needs no scan of the keys, so it also works behind a proxy.
+    Jobs(JobsArgs),
+    /// Print the next times of a schedule
+    ///
+    /// Each line has the time in the schedule's zone, and in UTC. This needs no nodes.
+    Schedule(ScheduleArgs),
     /// Run a command under the lock, and exit with its status
     ///
     /// The command begins at the first word after NAME that is not an option of redsync. All further words

@@ -10,7 +10,7 @@ mod parsing;
 
 pub(crate) use self::commands::{Cli, Command};
 pub(crate) use self::options::{
-    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs, OnLost,
-    OnceArgs, RunArgs, Shell, StatusArgs, Switch, UnlockArgs,
+    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs, LockArgs, LsArgs,
+    OnLost, OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, Switch, UnlockArgs,
 };
 pub(crate) use self::parsing::{explain, parse};

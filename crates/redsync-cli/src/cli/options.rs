@@ -393,6 +393,39 @@ pub(crate) struct LsArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct JobsArgs {
+    /// The names to list [default: all]
+    #[arg(value_name = "PATTERN")]
+    pub(crate) patterns: Vec<String>,
+    /// Exit with 1 if a job is failed or overdue, or a pattern matches none
+    ///
+    /// Any other code but 0 means that there is no answer, such as 69 if too few nodes respond.
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// How late a job may start before it is overdue
+    ///
+    /// Runs never overlap, so this must be longer than the longest run, plus any random delay of its start.
+    #[arg(long, value_name = "DUR", value_parser = duration::parse, default_value = "5m")]
+    pub(crate) grace: Duration,
+    /// Print a gauge for each job, for a textfile collector of Prometheus
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) prometheus: bool,
+    /// Take a retired job off the list, until it next starts
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["patterns", "check", "prometheus"])]
+    pub(crate) forget: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ScheduleArgs {
+    /// The schedule in quotes, as for `once --schedule`
+    #[arg(value_name = "CRON")]
+    pub(crate) schedule: String,
+    /// How many times to print
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) count: u16,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// The lock's name
     pub(crate) name: String,

@@ -3,6 +3,7 @@
 //! the run.
 
 use std::future::pending;
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use redsync::inspect::{LastRun, LockState};
@@ -19,11 +20,13 @@ use crate::process::reaper::Reaper;
 use crate::process::run_lock::RunLock;
 use crate::process::signals::Signals;
 use crate::process::start_failure::certain_failure;
+use crate::process::supervisor::Ended;
 use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::holder;
 use crate::show::time::{ago, now_in_millis};
 use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
+use crate::store::risks;
 
 pub(crate) async fn once(
     fleet: &Fleet,
@@ -50,12 +53,14 @@ pub(crate) async fn once(
     let refused = |error| refused(error, fleet, args);
     // If the job is done already, this call does not wait for the lock.
     let Some(call) = signals.or_signal(async { job.call().await.map_err(refused) }).await? else {
-        return signals.or_signal(skipped(&job, args, report)).await;
+        return signals.or_signal(skipped(&job, fleet, args, report)).await;
     };
     let policy = HoldPolicy::Renewed { at_least: None, at_most: run.max_hold };
     let guard = tokio::select! {
         biased;
-        guard = acquire(fleet, &run.name, &run.acquire, policy, signals, report) => Some(guard?),
+        guard = acquire(fleet, &run.name, &run.acquire, policy, signals, report) => {
+            Some(guard.map_err(|failure| with_advice_to_wait(failure, fleet, args))?)
+        }
         () = end_of_wait(fleet, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
     };
     let begun = async {
@@ -67,8 +72,8 @@ pub(crate) async fn once(
         };
         if call.is_done().await.unwrap_or(false) { Ok(None) } else { Err(failure) }
     };
-    let Some(turn) = signals.or_signal(begun).await? else {
-        return signals.or_signal(skipped(&job, args, report)).await;
+    let Some(mut turn) = signals.or_signal(begun).await? else {
+        return signals.or_signal(skipped(&job, fleet, args, report)).await;
     };
     if let Some(guess) = turn.guess() {
         let why = match guess {
@@ -84,6 +89,7 @@ pub(crate) async fn once(
         report.warning("guessed", &message);
     }
     let variables = [(SCHEDULED, turn.scheduled().as_secs().to_string())];
+    let log = turn.take_log();
     let (guard, record) = turn.split();
     let guards = Guards::from(guard);
     let held = RunLock::new(&guards, watchdog(run, report), run, report);
@@ -94,8 +100,18 @@ pub(crate) async fn once(
         Ok(ended) if ended.is_success() || args.at_most_once => record.await,
         _ => Ok(()),
     };
+
+    let failure = why_it_failed(&ended);
+    let noting = async move {
+        let Some(log) = &log else { return };
+        match failure {
+            Some((exit_code, reason)) => log.failed(exit_code, &reason).await,
+            None => log.succeeded().await,
+        }
+    };
     let released = match recorded {
-        Ok(()) => release(guards, run, &ended).await,
+        // The note must not delay the release, or the lock could be lost meanwhile.
+        Ok(()) => tokio::join!(release(guards, run, &ended), noting).0,
         Err(error) => {
             let name = &run.name;
             let message = format!("{name:?} has succeeded, but may run again: {}", with_next_step(&error));
@@ -104,6 +120,32 @@ pub(crate) async fn once(
         }
     };
     exit(lost, run, ended?, released, report).await
+}
+
+/// Returns the exit code and the reason of a failed run. The reason never quotes the command.
+fn why_it_failed(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)> {
+    let reason = match ended {
+        Ok(ended) if ended.is_success() => return None,
+        Ok(Ended::ByItself(status) | Ended::WithoutLock(status)) => match status.code() {
+            Some(code) => return Some((Some(code), format!("exit code {code}"))),
+            None => format!("killed by signal {}", status.signal().unwrap_or_default()),
+        },
+        Ok(Ended::ByRedsync(termination)) if termination.max_hold.is_some() => {
+            "--max-hold is over".to_owned()
+        }
+        Ok(Ended::ByRedsync(_)) => "its lock was lost".to_owned(),
+        Err(_) => "its command did not start".to_owned(),
+    };
+    Some((None, reason))
+}
+
+/// Tells a scheduled call that gave up during an outage how it could outlast the next one.
+fn with_advice_to_wait(failure: Failure, fleet: &Fleet, args: &OnceArgs) -> Failure {
+    let has_limit = args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once();
+    if has_limit || args.schedule.is_none() || failure.exit != Exit::NoQuorum || !failure.needs_doctor() {
+        return failure;
+    }
+    fleet.advise(failure).with(", and pass --wait so that a job outlasts an outage")
 }
 
 fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
@@ -196,10 +238,14 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
 }
 
 /// Says why the command does not run.
-async fn skipped(job: &Once, args: &OnceArgs, report: &Report) -> Result<Exit, Failure> {
+async fn skipped(job: &Once, fleet: &Fleet, args: &OnceArgs, report: &Report) -> Result<Exit, Failure> {
     let (name, last) = (&args.run.name, job.last_run().await.ok().flatten());
     let is_guess = last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
     let message = match &last {
+        Some(last) if last.has_other_schedule => format!(
+            "{name:?} is skipped, because it ran on {} under another schedule; if these are two jobs, give each its own name",
+            holder::who(&last.holder)
+        ),
         Some(LastRun { holder, due_in, .. }) => {
             let when = holder.since().map(|since| format!(" {}", ago(since, now_in_millis())));
             let (who, due_in) = (holder::who(holder), in_words(*due_in));
@@ -213,7 +259,14 @@ async fn skipped(job: &Once, args: &OnceArgs, report: &Report) -> Result<Exit, F
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
     holder::add_to(&mut facts, holder);
-    Report { quiet: report.quiet && !is_guess, ..*report }.note_with("skipped", &message, facts);
+
+    // An edited schedule looks the same as two jobs with one name. So -q warns once for each skipped time.
+    let is_suspicious = last.as_ref().is_some_and(|last| last.has_other_schedule) && {
+        let subject = format!("{} {}{name} {:?}", fleet.location(), fleet.prefix, args.schedule);
+        risks::is_new("skipped", &subject, &format!("{:?}", job.time_of_call()), report)
+    };
+    Report { quiet: report.quiet && !is_guess && !is_suspicious, ..*report }
+        .note_with("skipped", &message, facts);
     Ok(args.skipped.map_or(Exit::Success, Exit::Conflict))
 }
 

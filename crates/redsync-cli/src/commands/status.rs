@@ -1,7 +1,9 @@
 //! `status`: the holder and the waiters, as text and as JSON.
 
+use std::time::Duration;
+
 use redsync::LockOptions;
-use redsync::inspect::{Inspection, LockState, NodeReport};
+use redsync::inspect::{Inspection, JobState, LockState, NodeReport};
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
@@ -9,29 +11,21 @@ use crate::cli::StatusArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis, one_line};
 use crate::show::fence::FenceState;
-use crate::show::holder;
 use crate::show::queue::Queue;
 use crate::show::run_records::{self, ScheduledRun};
 use crate::show::slots::Slots;
 use crate::show::withheld::{Vote, Withheld};
+use crate::show::{holder, jobs};
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Fleet;
 use crate::text::names;
 
 pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {
-    let runs = async {
-        let last = ScheduledRun::all(fleet, &args.name).await.pop();
-        let text = match &last {
-            Some(last) => last.in_text(),
-            // Finding the records of --every takes a scan of the servers' keys. Scripts that poll do not need
-            // them.
-            None if report.json || args.exit_code => String::new(),
-            None => run_records::last_runs(fleet, &args.name).await,
-        };
-        (last, text)
-    };
-    let (inspection, slots, (last_run, runs)) =
-        tokio::join!(fleet.redsync.inspect(&args.name), Slots::of(fleet, &args.name), runs);
+    let (inspection, slots, (last_run, runs)) = tokio::join!(
+        fleet.redsync.inspect(&args.name),
+        Slots::of(fleet, &args.name),
+        job_history(fleet, args, report)
+    );
     let inspection = inspection?;
     // The expiry of the next client is unknown. Assumes the default.
     let withheld = Withheld::of(&inspection, fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY));
@@ -65,6 +59,30 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
         State::Free => Exit::Failure,
         State::Withheld | State::Contended => Exit::Taken,
     })
+}
+
+/// Returns the last run of the job with this name, and the lines about that job.
+async fn job_history(fleet: &Fleet, args: &StatusArgs, report: &Report) -> (Option<ScheduledRun>, String) {
+    // Scripts that poll do not need the notes of a job, or a scan for the records of --every.
+    let is_for_script = report.json || args.exit_code;
+    let job = async { if is_for_script { None } else { fleet.redsync.job(&args.name).await.ok() } };
+    let (mut records, job) = tokio::join!(ScheduledRun::all(fleet, &args.name), job);
+    let last_run = records.pop();
+
+    let text = match (&last_run, job) {
+        (Some(run), Some(Some(job))) => {
+            // The schedule may have been edited since that run.
+            let is_healthy = matches!(job.state(Duration::MAX), JobState::Ok);
+            let next = if is_healthy { job.next.as_secs() } else { run.time.until };
+            run.in_text(next) + &jobs::status_lines(&job)
+        }
+        (None, Some(Some(job))) => jobs::status_lines(&job),
+        (Some(run), None) => run.in_text(run.time.until),
+        (None, _) if is_for_script => String::new(),
+        // A job that has moved to --every may have been taken off the list.
+        (_, Some(None)) | (None, None) => run_records::last_runs(fleet, &args.name).await,
+    };
+    (last_run, text)
 }
 
 /// The state of the lock, for the text, the JSON and the exit code.

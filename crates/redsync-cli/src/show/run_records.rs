@@ -41,9 +41,9 @@ impl ScheduledRun {
         runs
     }
 
-    /// A line of `status`, after a line break.
-    pub(crate) fn in_text(&self) -> String {
-        let [time, next] = [self.time.time, self.time.until].map(|time| time.saturating_mul(1_000));
+    /// A line of `status`, after a line break. `next` is the job's next time.
+    pub(crate) fn in_text(&self, next: u64) -> String {
+        let [time, next] = [self.time.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
             Some(left) => format!("is {}, in {}", utc(next), in_words(Duration::from_millis(left))),
             None => format!("was {}, and has no run on record", utc(next)),

@@ -26,6 +26,25 @@ pub(crate) fn elapsed(since: u64, now: u64) -> String {
     in_words(Duration::from_millis(now.saturating_sub(since)))
 }
 
+/// `in 16 h 59 min`, or `31 h ago`. Both times count from 1970.
+pub(crate) fn relative(time: Duration, now: Duration) -> String {
+    let distance = roughly(time.abs_diff(now));
+    if time > now { format!("in {distance}") } else { format!("{distance} ago") }
+}
+
+/// A duration for a narrow column: `12 s`, `7 min`, `2 h 30 min`, `31 h` or `29 days`.
+pub(crate) fn roughly(duration: Duration) -> String {
+    let minutes = duration.as_secs() / 60;
+    let hours = minutes / 60;
+    match hours {
+        0 if minutes == 0 => format!("{} s", duration.as_secs()),
+        0 => format!("{minutes} min"),
+        1..24 if !minutes.is_multiple_of(60) => format!("{hours} h {} min", minutes % 60),
+        1..48 => format!("{hours} h"),
+        _ => format!("{} days", hours / 24),
+    }
+}
+
 /// RFC 3339, to the second, in UTC.
 pub(crate) fn utc(millis: u64) -> String {
     // `humantime` fails after the year 9999. The times in tokens end in the year 5188.

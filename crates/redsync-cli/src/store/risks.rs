@@ -26,6 +26,13 @@ pub(crate) fn report_known(kind: &str, subject: &str, risks: &[String], are_all:
     risks.iter().filter(is_new).for_each(|risk| report.warning(kind, risk));
 }
 
+/// True if a message about `risk`, the only one of its `kind` that `subject` has, is to be printed.
+pub(crate) fn is_new(kind: &str, subject: &str, risk: &str, report: &Report) -> bool {
+    let reported =
+        if report.quiet { record(&format!("{kind} {subject}"), &[risk.to_owned()], true) } else { None };
+    reported.is_none_or(|reported| !reported.contains(&line_of(risk)))
+}
+
 /// Records `risks`, and returns the last record.
 fn record(subject: &str, risks: &[String], are_all: bool) -> Option<String> {
     let name = format!("risks/{:08x}", hash(subject));

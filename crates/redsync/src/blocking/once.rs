@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Guard, Redsync, RuntimeThread};
 use crate::error::{Error, Lost};
+use crate::inspect::{Job, Search};
 use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::once::{
@@ -49,6 +50,30 @@ impl Redsync {
     }
 }
 
+/// # Watching scheduled jobs
+impl Redsync {
+    /// Returns the scheduled job called `name`; see [`redsync::Redsync::job`](crate::Redsync::job).
+    pub fn job(&self, name: impl AsRef<str>) -> Result<Option<Job>, Error> {
+        let redsync = self.redsync.clone();
+        let name = name.as_ref().to_owned();
+        self.thread.wait_for(async move { redsync.job(name).await })
+    }
+
+    /// Returns the scheduled jobs that match `search`; see [`redsync::Redsync::jobs`](crate::Redsync::jobs).
+    pub fn jobs(&self, search: &Search) -> Result<Vec<Job>, Error> {
+        let redsync = self.redsync.clone();
+        let search = search.clone();
+        self.thread.wait_for(async move { redsync.jobs(&search).await })
+    }
+
+    /// Takes a retired job off the list; see [`redsync::Redsync::forget_job`](crate::Redsync::forget_job).
+    pub fn forget_job(&self, name: impl AsRef<str>) -> Result<bool, Error> {
+        let redsync = self.redsync.clone();
+        let name = name.as_ref().to_owned();
+        self.thread.wait_for(async move { redsync.forget_job(name).await })
+    }
+}
+
 /// # Running the job
 impl Once {
     /// Calls `work` at each time of the schedule, on one machine, until `stop` completes; see
@@ -62,20 +87,26 @@ impl Once {
         stop: impl Future + Send + 'static,
         mut work: impl FnMut(Duration, &LostSignal) -> Result<T, E>,
     ) -> Result<(), Error> {
-        use crate::primitives::once::repeat::{Timetable, failure_of};
+        use std::panic::{AssertUnwindSafe, catch_unwind};
+
+        use crate::primitives::once::repeat::{RepeatLoop, RunFailure};
 
         let (stop, _relay) = self.thread.stop_after(stop);
-        let mut timetable = Timetable::of(&self.once, stop)?;
+        let mut repeat_loop = RepeatLoop::new(&self.once, stop)?;
         loop {
+            // The loop's state moves to redsync's thread for each step, and back.
             let turn;
-            (turn, timetable) =
-                self.thread.wait_for(async move { Ok((timetable.next_turn().await?, timetable)) })?;
+            (turn, repeat_loop) =
+                self.thread.wait_for(async move { Ok((repeat_loop.next_turn().await?, repeat_loop)) })?;
             let Some(turn) = turn.map(|turn| Turn::of(turn, &self.thread)) else { return Ok(()) };
-            let failure = failure_of(turn.run(|lost| work(turn.scheduled(), lost)));
+
+            let result = turn.run(|lost| catch_unwind(AssertUnwindSafe(|| work(turn.scheduled(), lost))));
+            let failure = RunFailure::from_result(result);
+
             let turn = AsyncTurn::from_parts(turn.guard.guard, turn.record);
-            self.thread.wait_for(async move {
-                turn.end_repeated(failure).await;
-                Ok(())
+            repeat_loop = self.thread.wait_for(async move {
+                repeat_loop.end_turn(turn, failure).await;
+                Ok(repeat_loop)
             })?;
         }
     }
@@ -214,15 +245,14 @@ impl Turn {
 impl Turn {
     /// Runs `work` on this thread; see [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        self.guard.run(work)
+        self.guard.run(work).inspect_err(|lost| self.record.note_loss(&self.guard.guard, lost))
     }
 
     /// Records that the job has run, and releases the lock; see
     /// [`redsync::Turn::finish`](crate::Turn::finish).
     pub fn finish(self) -> Result<(), Error> {
-        let (guard, record) = self.split();
-        record()?;
-        guard.unlock()
+        let Guard { guard, thread } = self.guard;
+        thread.wait_for(AsyncTurn::from_parts(guard, self.record).finish())
     }
 }
 
@@ -257,6 +287,6 @@ impl Turn {
     pub fn split(self) -> (Guard, impl FnOnce() -> Result<(), Error> + Send) {
         let Self { guard, record } = self;
         let thread = Arc::clone(&guard.thread);
-        (guard, move || thread.wait_for(async move { record.write().await }))
+        (guard, move || thread.wait_for(record.write_and_note()))
     }
 }

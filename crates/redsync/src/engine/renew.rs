@@ -228,7 +228,7 @@ impl TokenState {
         drop(reported);
     }
 
-    fn reason_for(&self, lost: &Lost) -> LossReason {
+    pub(crate) fn reason_for(&self, lost: &Lost) -> LossReason {
         let (options, inner) = (self.config.options(), self.lock());
         let end = inner.leases.valid_until().unwrap_or_default();
         match lost.cause() {

@@ -29,7 +29,7 @@ pub(crate) struct Waiters {
     listeners: OnceLock<Vec<Arc<GrantListener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Mutex<VecDeque<Token>>,
-    /// Wakes the callers that have left an overloaded queue.
+    /// Wakes the callers that are in no queue: those that have left an overloaded one, and the loops of jobs.
     shutdown: Notify,
 }
 
@@ -118,15 +118,18 @@ impl Waiters {
 
     /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails at a shutdown.
     pub(crate) async fn stay_away_until(&self, end: Instant) -> Result<(), Error> {
-        // Created before the check, so that it misses no shutdown.
-        let shutdown = self.shutdown.notified();
-        if self.engine.renewer.is_shut_down() {
-            return Err(Error::ShutDown);
-        }
-
-        match until(&*self.engine.clock, Some(end), shutdown).await {
+        match until(&*self.engine.clock, Some(end), self.shutdown()).await {
             Some(()) => Err(Error::ShutDown),
             None => Ok(()),
+        }
+    }
+
+    /// Completes when the client is shut down.
+    pub(crate) async fn shutdown(&self) {
+        // Created before the check, so that it misses no shutdown.
+        let shutdown = self.shutdown.notified();
+        if !self.engine.renewer.is_shut_down() {
+            shutdown.await;
         }
     }
 

@@ -30,6 +30,11 @@ impl Prefix {
         Err(InvalidOption::new("prefix", reason))
     }
 
+    #[cfg(feature = "schedule")]
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// The name under which nodes keep the lock `name`.
     pub(crate) fn key_of(&self, name: &LockName) -> Result<LockName, InvalidOption> {
         name.with_prefix(&self.0)

@@ -2,10 +2,11 @@
 //!
 //! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if
 //! the job is due, and reads them again under the lock. `run_records` reads and writes the records on the
-//! nodes.
+//! nodes. A job with a schedule also leaves `notes` about each attempt, which only operators read.
 
 #[cfg(feature = "schedule")]
 mod cron;
+pub(crate) mod notes;
 mod period_records;
 #[cfg(feature = "schedule")]
 pub(crate) mod repeat;
@@ -14,8 +15,10 @@ mod run_records;
 mod schedule;
 mod schedule_records;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use self::notes::AttemptLog;
 use self::run_records::{Arrival, JobStatus, Rule, RunRecords, Undecided};
 pub use self::run_records::{Guess, LastRun};
 use crate::clock::until;
@@ -83,6 +86,8 @@ pub struct Once {
     cadence: Cadence,
     at_most_once: bool,
     runs_if_unknown: Option<bool>,
+    /// For the notes. Empty for a job with a period.
+    schedule_text: Arc<str>,
 }
 
 /// When a job runs.
@@ -90,7 +95,7 @@ pub struct Once {
 enum Cadence {
     Period(Duration),
     #[cfg(feature = "schedule")]
-    Schedule(Result<std::sync::Arc<schedule::Schedule>, InvalidOption>),
+    Schedule(Result<Arc<schedule::Schedule>, InvalidOption>),
     /// At one time of a schedule: that of a call that has arrived.
     Time(ScheduledTime),
 }
@@ -394,8 +399,8 @@ impl Once {
 }
 
 impl Once {
-    const fn new(mutex: Mutex, cadence: Cadence) -> Self {
-        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None }
+    fn new(mutex: Mutex, cadence: Cadence) -> Self {
+        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None, schedule_text: Arc::default() }
     }
 
     async fn turn(
@@ -419,6 +424,7 @@ impl Once {
         // A run counts from the caller's arrival, not from its turn. Otherwise a late start could make the
         // next period skip its run.
         let began = arrival.at.min(records.engine.clock.now());
+        let log = self.note_start(&records, &guard).await;
         if self.at_most_once {
             records.write(began).await?;
         }
@@ -434,7 +440,26 @@ impl Once {
         if guess.is_some() {
             events::job_in_doubt(&records.job, true);
         }
-        Ok(Some(Turn { guard, record: PendingRecord { records, began, scheduled, guess, recorded_until } }))
+        Ok(Some(Turn {
+            guard,
+            record: PendingRecord { records, began, scheduled, guess, recorded_until, log },
+        }))
+    }
+
+    /// Notes the start of an attempt under `guard`, and returns its log. `None` for a job with a period.
+    async fn note_start(&self, records: &RunRecords, guard: &Guard) -> Option<AttemptLog> {
+        let Rule::Time(time) = records.rule else { return None };
+        let log = AttemptLog::new(records, time, &guard.state.config.claim.token);
+
+        if self.at_most_once {
+            // The record comes next, and alone it would look like a success.
+            log.started(&self.schedule_text).await;
+        } else {
+            let log = log.clone();
+            let schedule = Arc::clone(&self.schedule_text);
+            records.engine.tasks.run(async move { log.started(&schedule).await });
+        }
+        Some(log)
     }
 
     /// The job's lock.
@@ -469,6 +494,13 @@ impl Once {
     pub fn time_until_next(&self) -> Option<Duration> {
         let Cadence::Time(time) = self.cadence else { return None };
         Some(Duration::from_secs(time.until).saturating_sub(self.wall_clock()))
+    }
+
+    /// For the result of [`for_this_call`](Self::for_this_call): its scheduled time.
+    #[doc(hidden)]
+    pub const fn time_of_call(&self) -> Option<Duration> {
+        let Cadence::Time(time) = &self.cadence else { return None };
+        Some(Duration::from_secs(time.time))
     }
 
     fn for_call_at(&self, now: Duration) -> Result<Self, Error> {
@@ -570,7 +602,7 @@ impl Turn {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        self.guard.run(work).await
+        self.guard.run(work).await.inspect_err(|lost| self.record.note_loss(&self.guard, lost))
     }
 
     /// Records that the job has run, and releases the lock.
@@ -587,7 +619,26 @@ impl Turn {
     /// If dropped midway, the job may be recorded or not. The lock is released.
     pub async fn finish(self) -> Result<(), Error> {
         self.record.write().await?;
-        self.guard.unlock().await
+
+        // The note must not delay the release, or the lock could be lost meanwhile.
+        let (released, ()) = tokio::join!(self.guard.unlock(), self.record.note_success());
+        released
+    }
+
+    /// The reason in the note of work that returned an error. The error's own text may contain secrets.
+    const ERROR: &str = "it returned an error";
+
+    /// Releases the lock after work that has failed.
+    async fn fail(self, reason: &str) -> Result<(), Error> {
+        let Some(log) = &self.record.log else { return self.guard.unlock().await };
+        let (released, ()) = tokio::join!(self.guard.unlock(), log.failed(None, reason));
+        released
+    }
+
+    /// Leaves it to the caller to note the outcome. For the command, which knows the exit code.
+    #[doc(hidden)]
+    pub const fn take_log(&mut self) -> Option<AttemptLog> {
+        self.record.log.take()
     }
 
     /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets the
@@ -597,7 +648,7 @@ impl Turn {
             self.finish().await
         } else {
             events::job_failed(self.guard.name());
-            self.guard.unlock().await
+            self.fail(Self::ERROR).await
         };
         _ = ended.inspect_err(events::done_unreleased);
     }
@@ -642,7 +693,7 @@ impl Turn {
     /// safety of [`finish`](Turn::finish). If you drop it, nothing is recorded.
     pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
         let Self { guard, record } = self;
-        (guard, async move { record.write().await })
+        (guard, record.write_and_note())
     }
 
     #[cfg(feature = "blocking")]
@@ -666,9 +717,33 @@ pub(crate) struct PendingRecord {
     /// With `at_most_once`: until when the record that was written before the work keeps the job from being
     /// due.
     recorded_until: Option<Instant>,
+    log: Option<AttemptLog>,
 }
 
 impl PendingRecord {
+    /// As [`write`](Self::write), for a caller that releases the lock itself. Notes the success in the background.
+    pub(crate) async fn write_and_note(self) -> Result<(), Error> {
+        self.write().await?;
+
+        if let Some(log) = self.log {
+            self.records.engine.tasks.run(async move { log.succeeded().await });
+        }
+        Ok(())
+    }
+
+    async fn note_success(&self) {
+        if let Some(log) = &self.log {
+            log.succeeded().await;
+        }
+    }
+
+    /// Notes in the background that the attempt has failed, because `guard` was lost.
+    pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
+        let Some(log) = self.log.clone() else { return };
+        let reason = format!("its lock was lost: {}", guard.state.reason_for(lost).text());
+        self.records.engine.tasks.run(async move { log.failed(None, &reason).await });
+    }
+
     /// Records the job after the work.
     pub(crate) async fn write(&self) -> Result<(), Error> {
         match self.recorded_until {

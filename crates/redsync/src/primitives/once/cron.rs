@@ -21,10 +21,20 @@ impl Cron {
     /// The error is the reason why `words` are no schedule.
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let [second, minute, hour, day, month, weekday] = match *words {
+            [word, ..] if word.eq_ignore_ascii_case("@every") => {
+                return Err("@every names no fixed times; write them, as in '*/5 * * * *', or use --every \
+                            (`once` in Rust)"
+                    .to_owned());
+            }
             [word] if word.starts_with('@') => {
                 return Self::parse(&nickname(word)?.split(' ').collect::<Vec<_>>());
             }
             [minute, hour, day, month, weekday] => ["0", minute, hour, day, month, weekday],
+            [_, hour, day, _, weekday, year] if is_in_aws_form(hour, day, weekday, year) => {
+                return Err("it seems to end with a year, as for AWS, but redsync reads six fields with the second in \
+                            front; leave out the year, and write weekdays as names"
+                    .to_owned());
+            }
             [second, minute, hour, day, month, weekday] => [second, minute, hour, day, month, weekday],
             _ => {
                 return Err(format!(
@@ -87,6 +97,14 @@ impl Cron {
 
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
+
+/// True if these fields are valid in AWS's form of six: minute, hour, day of month, month, day of week and year.
+/// Read with the second in front, a daily job would run every hour.
+fn is_in_aws_form(hour: &str, day: &str, weekday: &str, year: &str) -> bool {
+    let first_year = year.split([',', '-', '/']).next().unwrap_or_default();
+    let is_year = year == "*" || first_year.parse::<u16>().is_ok_and(|year| year >= 1970);
+    HOUR.parse(hour).is_ok() && (day == "?") != (weekday == "?") && is_year
+}
 
 fn nickname(word: &str) -> Result<&'static str, String> {
     match word.to_ascii_lowercase().as_str() {

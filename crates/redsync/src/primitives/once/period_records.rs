@@ -165,7 +165,7 @@ impl NodeRecords {
 
     fn last_run(mut self, period: Period) -> Option<LastRun> {
         let due_in = period.wait(self.run.ago?, true);
-        Some(LastRun { holder: self.records.swap_remove(0).1, due_in })
+        Some(LastRun { holder: self.records.swap_remove(0).1, due_in, has_other_schedule: false })
     }
 }
 

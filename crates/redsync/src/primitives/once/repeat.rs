@@ -1,17 +1,28 @@
 //! A job with a schedule, and the loop that calls it at each time.
+//!
+//! The loop sleeps until the next time, and then calls the job as any other caller would. It logs failures and
+//! goes on. Only the stop signal, a shutdown or an invalid option ends it.
 
 use std::fmt::Display;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
+use std::thread;
 use std::time::Duration;
 
-use super::run_records::JobStatus;
+use super::notes::{NoteKind, NoteWriter};
+use super::run_records::{Due, JobStatus};
 use super::schedule::Schedule;
-use super::{Cadence, Once, Turn};
-use crate::error::{Error, ErrorKind};
-use crate::events;
+use super::{Cadence, JobCall, Once, Turn};
+use crate::error::{Error, ErrorKind, Lost};
+use crate::events::{self, JobLabels};
+use crate::lock::guard::Guard;
 use crate::primitives::stop::Stop;
 use crate::protocol::{InvalidOption, ScheduledTime};
 use crate::redsync::Redsync;
+use crate::wait::TryLimit;
 
 /// # Jobs with a schedule
 impl Redsync {
@@ -25,33 +36,60 @@ impl Redsync {
     /// 30 s, or by a tenth of the gap between the two if that is less.
     ///
     /// The job runs under the lock `name`. A wrong name or schedule is an error when the job first
-    /// begins.
+    /// begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job) reads it.
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
-        Once::new(self.mutex(name), Cadence::Schedule(Schedule::parse(schedule.as_ref()).map(Arc::new)))
+        let mut mutex = self.mutex(name);
+        mutex.options.wait.is_client_default = true;
+
+        let schedule = Schedule::parse(schedule.as_ref()).map(Arc::new);
+        let schedule_text = schedule.as_ref().map(|schedule| schedule.text.clone()).unwrap_or_default();
+        Once { schedule_text, ..Once::new(mutex, Cadence::Schedule(schedule)) }
     }
+}
+
+/// Returns the first `count` times of `schedule` after `now`, each also as the clocks of its zone show it. For
+/// the command.
+///
+/// # Errors
+///
+/// [`Error::InvalidOption`] for a wrong schedule.
+#[doc(hidden)]
+pub fn next_times(schedule: &str, now: Duration, count: usize) -> Result<Vec<(Duration, String)>, Error> {
+    let schedule = Schedule::parse(schedule)?;
+    let times = std::iter::successors(Some(schedule.latest(now)?), |time| schedule.after(*time).ok());
+    let with_local_time =
+        |time: ScheduledTime| (Duration::from_secs(time.until), schedule.local_time(time.until));
+    Ok(times.take(count).map(with_local_time).collect())
 }
 
 /// # Running the job at each scheduled time
 impl Once {
     /// Runs `work` at each time of the [schedule](Redsync::once_at), on one of the machines that call this,
-    /// until `stop` completes. The work gets its [scheduled time](Turn::scheduled).
+    /// until `stop` completes. The work gets its [scheduled time](Turn::scheduled), as a duration since 1970.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
-    /// # async fn send_report(_: std::time::Duration) -> std::io::Result<()> { Ok(()) }
+    /// # async fn send_report(_: String, _: std::time::Duration) -> std::io::Result<()> { Ok(()) }
     /// # let stop = tokio::time::sleep(std::time::Duration::from_secs(3 * 86_400));
+    /// # let database = String::new();
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.once_at("lock:report", "30 2 * * *").repeat(stop, send_report).await?;
+    /// let report = redsync.once_at("lock:report", "30 2 * * *");
+    /// report.repeat(stop, move |scheduled| {
+    ///     // Each run needs its own handle.
+    ///     let database = database.clone();
+    ///     async move { send_report(database, scheduled).await }
+    /// }).await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// * Failures are logged. If the work fails, each other machine tries it once. If the nodes fail, this
-    ///   retries until the next time.
+    /// * If the work fails or panics, the loop logs that and goes on, and each other machine tries that time
+    ///   once. If the nodes fail, the loop retries until the next time.
+    /// * While another machine runs the job, this one stands by until the next time. A [`wait`](Once::wait) on
+    ///   the job limits that. The default `wait` of the client does not.
     /// * After `stop`, the work that runs still finishes.
-    /// * `work` gets the scheduled time, as a duration since 1970.
-    /// * If the latest scheduled time has not run, this runs it at its start, so a deployment loses no run.
+    /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment loses no run.
     ///   A job that has never run with this schedule waits for its next time.
     /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
     ///
@@ -68,11 +106,13 @@ impl Once {
         mut work: impl FnMut(Duration) -> W,
     ) -> Result<(), Error> {
         let (stop, relay) = Stop::after(stop);
-        let mut timetable = Timetable::of(self, stop)?;
+        let mut repeat_loop = RepeatLoop::new(self, stop)?;
+
         let repeating = async {
-            while let Some(turn) = timetable.next_turn().await? {
-                let failure = failure_of(turn.run(work(turn.scheduled())).await);
-                turn.end_repeated(failure).await;
+            while let Some(turn) = repeat_loop.next_turn().await? {
+                let working = catch_panic(async { work(turn.scheduled()).await });
+                let failure = RunFailure::from_result(turn.run(working).await);
+                repeat_loop.end_turn(turn, failure).await;
             }
             Ok(())
         };
@@ -84,112 +124,220 @@ impl Once {
     }
 }
 
-/// Why a run has not succeeded: its error, or the loss of its lock.
-pub(crate) fn failure_of<T>(run: Result<Result<T, impl Display>, impl Display>) -> Option<String> {
-    run.map_or_else(|lost| Some(lost.to_string()), |output| output.err().map(|error| error.to_string()))
+/// Runs `work`, and returns its panic as an error.
+async fn catch_panic<W: Future>(work: W) -> thread::Result<W::Output> {
+    let mut work = pin!(work);
+    poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
+        Ok(polled) => polled.map(Ok),
+        Err(panic) => Poll::Ready(Err(panic)),
+    })
+    .await
 }
 
-impl Turn {
-    /// Ends a turn of the loop. A `failure` is logged, because the loop goes on.
-    pub(crate) async fn end_repeated(self, failure: Option<String>) {
-        let Some(failure) = failure else { return self.end(true).await };
-        events::scheduled_run_failed(self.guard.name(), self.scheduled(), &failure);
-        // If the release fails, the lock expires.
-        let _ = self.guard.unlock().await;
+/// Why a run has not succeeded.
+pub(crate) enum RunFailure {
+    Error(String),
+    Panic,
+    Lost(Lost),
+}
+
+impl RunFailure {
+    pub(crate) fn from_result<T>(
+        result: Result<thread::Result<Result<T, impl Display>>, Lost>,
+    ) -> Option<Self> {
+        match result {
+            Ok(Ok(Ok(_))) => None,
+            // With anyhow and eyre, the alternate form has the chain of causes.
+            Ok(Ok(Err(error))) => Some(Self::Error(format!("{error:#}"))),
+            Ok(Err(_)) => Some(Self::Panic),
+            Err(lost) => Some(Self::Lost(lost)),
+        }
     }
 }
 
-/// Which time the loop has called the job for.
-pub(crate) struct Timetable {
+/// The state of [`Once::repeat`], which its blocking form shares.
+pub(crate) struct RepeatLoop {
     job: Once,
     schedule: Arc<Schedule>,
     stop: Stop,
+    labels: JobLabels,
+    /// The time that the loop has last called the job for.
     last: Option<ScheduledTime>,
 }
 
-impl Timetable {
-    pub(crate) fn of(job: &Once, stop: Stop) -> Result<Self, Error> {
+impl RepeatLoop {
+    pub(crate) fn new(job: &Once, stop: Stop) -> Result<Self, Error> {
         let Cadence::Schedule(schedule) = &job.cadence else {
             return Err(InvalidOption::new("schedule", "the job has none; make it with once_at").into());
         };
-        job.records()?;
-        Ok(Self { job: job.clone(), schedule: schedule.clone()?, stop, last: None })
+        let schedule = schedule.clone()?;
+        let records = job.records()?;
+        let prefix = records.engine.defaults.prefix.as_ref();
+        let labels = JobLabels::new(&records.job, prefix.map(|prefix| prefix.as_str()));
+
+        let mut job = job.clone();
+        job.mutex.options.wait = job.mutex.options.wait.for_standby();
+        Ok(Self { job, schedule, stop, labels, last: None })
     }
 
     /// Waits for the next turn of this machine. `None` after the stop.
     pub(crate) async fn next_turn(&mut self) -> Result<Option<Turn>, Error> {
-        let (stop, clock) = (self.stop.clone(), Arc::clone(&self.job.mutex.redsync.engine.clock));
         loop {
-            let is_start = self.last.is_none();
-            let Some(time) = stop.unless_requested(self.next_time()).await.transpose()? else {
+            let Some((time, is_first)) = self.unless_stopped(self.next_time()).await? else {
                 return Ok(None);
             };
-            let job = Once { cadence: Cadence::Time(time), ..self.job.clone() };
-            let mut pause = SHORTEST_PAUSE;
-            loop {
-                let error = match turn_of(&job, is_start, &stop).await {
-                    Ok(Some(turn)) => return Ok(Some(turn)),
-                    Ok(None) => break,
-                    Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::ShutDown) => {
-                        return Err(error);
-                    }
-                    Err(error) => error,
-                };
-                events::scheduled_run_not_started(job.mutex.name(), Duration::from_secs(time.time), &error);
-                let is_final =
-                    matches!(error, Error::Taken { .. } | Error::NoQuorum { is_job_in_doubt: true, .. });
-                let left = job.time_until_next().unwrap_or_default();
-                if is_final
-                    || left <= pause
-                    || stop.unless_requested(clock.sleep_until(clock.now() + pause)).await.is_none()
-                {
-                    break;
-                }
-                pause = (pause * 2).min(LONGEST_SLEEP);
+            self.last = Some(time);
+            if is_first {
+                events::job_due(&self.labels, time.until);
+            }
+
+            if let Some(turn) = self.call_with_retries(time, is_first).await? {
+                events::job_started(&self.labels, time.time);
+                return Ok(Some(turn));
             }
         }
     }
 
-    /// Sleeps until the time after the last one, and returns the latest time.
-    async fn next_time(&mut self) -> Result<ScheduledTime, InvalidOption> {
+    /// Ends `turn`. A `failure` is logged, because the loop goes on.
+    pub(crate) async fn end_turn(&self, turn: Turn, failure: Option<RunFailure>) {
+        let Some(failure) = failure else {
+            if let Some(log) = &turn.record.log {
+                events::job_succeeded(&self.labels, log.time(), log.took());
+            }
+            return turn.end(true).await;
+        };
+
+        let (error, reason) = match failure {
+            RunFailure::Error(error) => (error, Some(Turn::ERROR)),
+            RunFailure::Panic => ("it panicked".to_owned(), Some("it panicked")),
+            // `Turn::run` has noted it.
+            RunFailure::Lost(lost) => (lost.to_string(), None),
+        };
+        events::scheduled_run_failed(&self.labels, turn.scheduled(), &error);
+
+        // If the release fails, the lock expires.
+        let _ = match reason {
+            Some(reason) => turn.fail(reason).await,
+            None => turn.guard.unlock().await,
+        };
+    }
+
+    /// Sleeps until the time after the last one. Returns the latest time, and true if the loop starts with it.
+    async fn next_time(&self) -> Result<(ScheduledTime, bool), Error> {
         let clock = &self.job.mutex.redsync.engine.clock;
+        let Some(mut last) = self.last else {
+            return Ok((self.schedule.latest(self.job.wall_clock())?, true));
+        };
+
         loop {
-            let now = Duration::from_micros(clock.wall_micros());
-            let next = match self.last {
-                Some(last) if now.as_secs() < last.time => {
-                    // The clock was set back.
-                    self.last = Some(self.schedule.latest(now)?);
-                    continue;
-                }
-                Some(last) if now.as_secs() < last.until => {
-                    let left = Duration::from_secs(last.until) - now;
-                    let sleep = if clock.may_be_set() { left.min(LONGEST_SLEEP) } else { left };
-                    clock.sleep_until(clock.now() + sleep).await;
-                    continue;
-                }
-                Some(last) => Some(self.schedule.after(last)?).filter(|next| now.as_secs() < next.until),
-                None => None,
-            };
-            return Ok(*self.last.insert(next.map_or_else(|| self.schedule.latest(now), Ok)?));
+            let now = self.job.wall_clock();
+            if now + ScheduledTime::TOLERANCE < Duration::from_secs(last.time) {
+                // The clock was far ahead, and has been corrected. The loop starts anew, and so makes up for
+                // the latest time.
+                return Ok((self.schedule.latest(now)?, true));
+            }
+            if now.as_secs() < last.time {
+                last = self.schedule.latest(now)?;
+            }
+
+            if now.as_secs() >= last.until {
+                let next = self.schedule.after(last)?;
+                let latest = if now.as_secs() < next.until { next } else { self.schedule.latest(now)? };
+                return Ok((latest, false));
+            }
+
+            let left = Duration::from_secs(last.until) - now;
+            let sleep = if clock.may_be_set() { left.min(LONGEST_SLEEP) } else { left };
+            clock.sleep_until(clock.now() + sleep).await;
         }
     }
-}
 
-/// As [`Once::begin`]. `None` also after the stop, and if the loop `is_starting` for a job that is new.
-async fn turn_of(job: &Once, is_starting: bool, stop: &Stop) -> Result<Option<Turn>, Error> {
-    let locking = async {
-        if is_starting {
-            let status = job.clone().run_if_unknown(true).records()?.query(None).await?;
-            if !matches!(status, JobStatus::Due(due) if due.has_run_before) {
+    /// Calls the job for `time`. While the nodes fail, retries with backoff until the next time.
+    async fn call_with_retries(&self, time: ScheduledTime, is_first: bool) -> Result<Option<Turn>, Error> {
+        let job = Once { cadence: Cadence::Time(time), ..self.job.clone() };
+        let clock = &job.mutex.redsync.engine.clock;
+
+        let mut pause = SHORTEST_PAUSE;
+        loop {
+            let error = match self.call(&job, time, is_first).await {
+                Ok(turn) => return Ok(turn),
+                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::ShutDown) => {
+                    return Err(error);
+                }
+                Err(error) => error,
+            };
+            events::scheduled_run_not_started(job.mutex.name(), Duration::from_secs(time.time), &error);
+
+            let is_final =
+                matches!(error, Error::Taken { .. } | Error::NoQuorum { is_job_in_doubt: true, .. });
+            if is_final || job.time_until_next().unwrap_or_default() <= pause {
                 return Ok(None);
             }
+
+            let sleeping = async {
+                clock.sleep_until(clock.now() + pause).await;
+                Ok(())
+            };
+            let is_stopped = self.unless_stopped(sleeping).await?.is_none();
+            let is_clock_set_back = job.wall_clock().as_secs() < time.time;
+            if is_stopped || is_clock_set_back {
+                return Ok(None);
+            }
+            pause = (pause * 2).min(LONGEST_SLEEP);
         }
-        job.call_and_lock().await
-    };
-    match stop.unless_requested(locking).await.transpose()?.flatten() {
+    }
+
+    /// As [`Once::begin`]. Also returns `None` after the stop.
+    async fn call(&self, job: &Once, time: ScheduledTime, is_first: bool) -> Result<Option<Turn>, Error> {
+        let Some(locked) = self.unless_stopped(self.lock_if_due(job, time, is_first)).await? else {
+            return Ok(None);
+        };
+
         // The stop does not cut this short: the run may be recorded before it starts.
-        Some((call, guard, limit)) => call.turn(guard, limit).await,
-        None => Ok(None),
+        let turn = match locked {
+            Some((call, guard, limit)) => call.turn(guard, limit).await?,
+            None => None,
+        };
+        if turn.is_none() {
+            events::job_due(&self.labels, time.until);
+        }
+        Ok(turn)
+    }
+
+    /// Takes the job's lock unless `time` has run. The first time of a loop runs only if it was missed, not if
+    /// the job or its schedule is new.
+    async fn lock_if_due(
+        &self,
+        job: &Once,
+        time: ScheduledTime,
+        is_first: bool,
+    ) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
+        if is_first {
+            let records = job.clone().run_if_unknown(true).records()?;
+            let JobStatus::Due(Due { missed_since: Some(missed_since), .. }) = records.query(None).await?
+            else {
+                // This lets operators see the schedule before its first run. It may fail, like any note.
+                let writer = NoteWriter::for_job(&records, time);
+                let _ = writer.write(NoteKind::Planned, &format!("| {}", job.schedule_text)).await;
+                return Ok(None);
+            };
+            events::job_due(&self.labels, missed_since);
+        }
+
+        job.call_and_lock().await
+    }
+
+    /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
+    async fn unless_stopped<T>(
+        &self,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Option<T>, Error> {
+        tokio::select! {
+            biased;
+            () = self.stop.requested() => Ok(None),
+            () = self.job.mutex.redsync.waiters.shutdown() => Err(Error::ShutDown),
+            output = step => output.map(Some),
+        }
     }
 }
 

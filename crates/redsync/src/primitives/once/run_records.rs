@@ -56,8 +56,8 @@ pub(super) struct Due {
     pub(super) time: Duration,
     /// True if a node knows of a call within the last [`Period::silence`].
     pub(super) is_called: bool,
-    /// True if a node has the record of an earlier time of the same schedule.
-    pub(super) has_run_before: bool,
+    /// The first time after the last run, if a node has the record of a run with the same schedule.
+    pub(super) missed_since: Option<u64>,
     pub(super) guess: Option<Guess>,
 }
 
@@ -106,6 +106,9 @@ pub struct LastRun {
     pub holder: Holder,
     /// The latest that the job is due again, counted from now.
     pub due_in: Duration,
+    /// True if that run was under a schedule with other times. Either the schedule was edited, or two jobs have
+    /// the same name by mistake.
+    pub has_other_schedule: bool,
 }
 
 impl RunRecords {
@@ -165,6 +168,9 @@ impl RunRecords {
         match status {
             JobStatus::Due(due) => return Some(*due),
             JobStatus::Done(None) => events::job_in_doubt(&self.job, false),
+            JobStatus::Done(Some(last)) if last.has_other_schedule => {
+                events::job_has_two_schedules(&self.job)
+            }
             JobStatus::Done(Some(_)) => {}
         }
         None

@@ -5,12 +5,14 @@
 //! clocks.
 
 use std::env;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::cron::{Cron, LONGEST_GAP_DAYS};
+use super::notes::fnv_1a;
 use crate::protocol::{InvalidOption, ScheduledTime};
 
 /// Times are seconds since 1970.
@@ -20,6 +22,8 @@ pub(super) struct Schedule {
     zone: TimeZone,
     /// Of the text, whatever its blanks and capitals.
     hash: u32,
+    /// For people.
+    pub(super) text: Arc<str>,
 }
 
 impl Schedule {
@@ -35,11 +39,13 @@ impl Schedule {
             _ => (None, &words[..]),
         };
         let cron = Cron::parse(fields).map_err(invalid)?;
-        // FNV-1a, because it is the same in all versions.
-        let text = [zone.as_slice(), fields].concat().join(" ").to_lowercase();
-        let hash =
-            text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-        Ok(Self { cron, zone: zone_named(zone).map_err(invalid)?, hash })
+
+        let hash = fnv_1a([zone.as_slice(), fields].concat().join(" ").to_lowercase().bytes());
+        let text = match zone {
+            Some(zone) => format!("TZ={zone} {}", fields.join(" ")),
+            None => fields.join(" "),
+        };
+        Ok(Self { cron, zone: zone_named(zone).map_err(invalid)?, hash, text: text.into() })
     }
 
     /// The time that a call at `now` belongs to.
@@ -76,6 +82,12 @@ impl Schedule {
         Ok(ScheduledTime { time: time.until, until: until.unsigned_abs(), ..time })
     }
 
+    /// Returns `time` as the clocks of the schedule's zone show it.
+    pub(super) fn local_time(&self, time: u64) -> String {
+        let time = Timestamp::from_second(time.cast_signed()).unwrap_or_default();
+        time.to_zoned_datetime(self.zone.clone()).strftime("%a %F %T %Z").to_string()
+    }
+
     /// The first time at or after `from`.
     fn first_from(&self, from: i64) -> Option<i64> {
         let at = |second| Timestamp::from_second(second).ok();
@@ -108,14 +120,21 @@ impl Schedule {
 }
 
 /// The zone of this name, else that of the variable TZ, else the system's, else UTC.
+///
+/// The system's database comes first, because cron follows it and it gets updates. The bundled one serves
+/// containers that have none, or only a part.
 fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
-    const ADVICE: &str = "write a name such as Europe/Berlin, or install tzdata";
+    const ADVICE: &str = "write a name such as Europe/Berlin";
+    let bundled = |name: &str| TimeZoneDatabase::bundled().get(name);
+
     match (name, env::var_os("TZ").filter(|name| !name.is_empty())) {
-        (Some(name), _) => {
-            TimeZone::get(name).map_err(|_| format!("its time zone {name:?} is unknown; {ADVICE}"))
-        }
+        (Some(name), _) => TimeZone::get(name)
+            .or_else(|_| bundled(name))
+            .map_err(|_| format!("its time zone {name:?} is unknown; {ADVICE}")),
         (None, Some(name)) => {
-            TimeZone::try_system().map_err(|_| format!("the time zone {name:?} in TZ is unknown; {ADVICE}"))
+            let zone =
+                TimeZone::try_system().or_else(|_| bundled(name.to_string_lossy().trim_start_matches(':')));
+            zone.map_err(|_| format!("the time zone {name:?} in TZ is unknown; {ADVICE}"))
         }
         (None, None) => Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
     }

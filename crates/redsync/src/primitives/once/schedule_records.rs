@@ -49,8 +49,11 @@ impl RunRecords {
                 let wait = (uptime != Uptime::Unknown).then(|| self.time_until(time.until));
                 errors.push(NodeError::Withheld { node, wait });
             }
-            let last = ScheduledTime::latest(stored.runs);
-            due.has_run_before |= last.is_some_and(|(_, last)| last.schedule == time.schedule);
+            if let Some((_, last)) = ScheduledTime::latest(stored.runs)
+                && last.schedule == time.schedule
+            {
+                due.missed_since = due.missed_since.max(Some(last.until));
+            }
             votes.push(vote);
             match JobVote::decide(&votes, quorum) {
                 Some(JobVote::Ran) => return Ok(JobStatus::Done(self.last_run(stored, time))),
@@ -90,7 +93,12 @@ impl RunRecords {
     fn last_run(&self, mut stored: NodeRecords, call: ScheduledTime) -> Option<LastRun> {
         let (index, last) = ScheduledTime::latest(stored.runs)?;
         let next = if last.schedule == call.schedule { last.until.max(call.until) } else { call.until };
-        Some(LastRun { holder: stored.holders[index].take()?, due_in: self.time_until(next) })
+        let has_other_times = (last.time, last.until) != (call.time, call.until);
+        Some(LastRun {
+            holder: stored.holders[index].take()?,
+            due_in: self.time_until(next),
+            has_other_schedule: last.schedule != call.schedule && has_other_times,
+        })
     }
 }
 

@@ -1,0 +1,83 @@
+//! `jobs`: the scheduled jobs and their states, for people and for monitors.
+
+use std::collections::BTreeMap;
+
+use redsync::Error;
+use redsync::inspect::{Job, JobState, Search};
+use serde_json::{Value, json};
+
+use crate::cli::JobsArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report, print};
+use crate::show::jobs;
+use crate::store::nodes::Fleet;
+
+pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Result<Exit, Failure> {
+    if let Some(name) = &args.forget {
+        return forget(fleet, name, report).await;
+    }
+
+    let (mut found, unmatched) = find(fleet, &args.patterns).await?;
+    found.sort_by_key(|job| jobs::urgency(job.state(args.grace)));
+
+    if args.prometheus {
+        print(&jobs::in_prometheus_format(&found, &fleet.prefix))?;
+    } else if report.json || !found.is_empty() {
+        let in_json = || {
+            let found: Value = found.iter().map(|job| jobs::in_json(job, args.grace)).collect();
+            json!({ "jobs": found, "unmatched": unmatched })
+        };
+        report.result(jobs::table(&found, args.grace), in_json)?;
+    }
+
+    for pattern in &unmatched {
+        let problem = match pattern.as_str() {
+            EVERYTHING => "there is no scheduled job".to_owned(),
+            pattern => format!("no scheduled job matches {pattern:?}"),
+        };
+        let message = format!("{problem}; redsync asked {}", fleet.location());
+        // A check that fails always says why.
+        if args.check {
+            report.warning("no_job", &message);
+        } else {
+            report.note("no_job", &message);
+        }
+    }
+
+    // A job that has vanished is trouble too: the nodes may have lost their data.
+    let is_healthy = |job: &Job| matches!(job.state(args.grace), JobState::Ok | JobState::Running);
+    let are_all_healthy = unmatched.is_empty() && found.iter().all(is_healthy);
+    Ok(if args.check && !are_all_healthy { Exit::Failure } else { Exit::Success })
+}
+
+/// Returns the jobs that match any of `patterns`, sorted by name, and the patterns that match none.
+async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<String>), Error> {
+    let everything = [EVERYTHING.to_owned()];
+    let patterns = if patterns.is_empty() { &everything } else { patterns };
+
+    let mut found = BTreeMap::new();
+    let mut unmatched = Vec::new();
+    for pattern in patterns {
+        let jobs = fleet.redsync.jobs(&Search::matching(pattern)?).await?;
+        if jobs.is_empty() {
+            unmatched.push(pattern.clone());
+        }
+        found.extend(jobs.into_iter().map(|job| (job.name.clone(), job)));
+    }
+    Ok((found.into_values().collect(), unmatched))
+}
+
+async fn forget(fleet: &Fleet, name: &str, report: &Report) -> Result<Exit, Failure> {
+    if !fleet.redsync.forget_job(name).await? {
+        let failure = Failure::new(Exit::Failure, "no_job", format!("there is no scheduled job {name:?}"));
+        return Err(fleet.with_location(failure));
+    }
+
+    if report.json || !report.quiet {
+        let text = format!("job {name:?} is off the list until it next starts");
+        report.result(text, || json!({ "name": name, "forgotten": true }))?;
+    }
+    Ok(Exit::Success)
+}
+
+const EVERYTHING: &str = "*";

@@ -1,0 +1,24 @@
+//! `schedule`: the next times of a schedule. It needs no nodes.
+
+use std::time::Duration;
+
+use redsync::inspect::next_times;
+use serde_json::{Value, json};
+
+use crate::cli::ScheduleArgs;
+use crate::exit::Exit;
+use crate::report::{Failure, Report};
+use crate::show::time::{now_in_millis, relative, utc};
+
+pub(crate) fn schedule(args: &ScheduleArgs, report: &Report) -> Result<Exit, Failure> {
+    let now = Duration::from_millis(now_in_millis());
+    let times = next_times(&args.schedule, now, args.count.into())?;
+
+    let mut lines = Vec::new();
+    for (time, local) in &times {
+        lines.push(format!("{local}  {}  {}", utc(time.as_secs() * 1_000), relative(*time, now)));
+    }
+    let in_json = || json!({ "times": times.iter().map(|(time, _)| time.as_secs()).collect::<Value>() });
+    report.result(lines.join("\n"), in_json)?;
+    Ok(Exit::Success)
+}

@@ -1,0 +1,189 @@
+//! Scheduled jobs as a table, as JSON, and in the text format of Prometheus.
+
+use std::time::Duration;
+
+use redsync::inspect::{Holder, Job, JobAttempt, JobOutcome, JobState};
+use redsync_proto::words::clean;
+use serde_json::{Value, json};
+
+use crate::report::millis;
+use crate::show::time::{now_in_millis, relative, roughly};
+use crate::text::names;
+
+/// Sorts trouble first.
+pub(crate) const fn urgency(state: JobState) -> u8 {
+    match state {
+        JobState::Ok => 3,
+        JobState::Running => 2,
+        JobState::Overdue => 1,
+        _ => 0,
+    }
+}
+
+/// Returns a row for each job. If the rows would be too wide, the last columns move to lines below each row.
+pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
+    let now = Duration::from_millis(now_in_millis());
+    let rows: Vec<_> = jobs.iter().map(|job| row(job, grace, now)).collect();
+
+    let mut widths = HEADINGS.map(str::len).to_vec();
+    for row in &rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+    while widths.len() > FIXED_COLUMNS && widths.iter().map(|width| width + 2).sum::<usize>() > MAX_WIDTH + 2
+    {
+        widths.pop();
+    }
+
+    let mut lines = vec![line(&HEADINGS, &widths)];
+    for (job, row) in jobs.iter().zip(&rows) {
+        lines.push(line(row, &widths));
+        if let Some(running) = running_in_text(job) {
+            lines.push(format!("  {running}"));
+        }
+        for (heading, cell) in HEADINGS.iter().zip(row).skip(widths.len()) {
+            if cell != NOTHING {
+                lines.push(format!("  {}: {cell}", heading.to_lowercase()));
+            }
+        }
+    }
+    lines.join("\n")
+}
+
+/// The lines of `status` that the run record cannot give. Each begins with a line break.
+pub(crate) fn status_lines(job: &Job) -> String {
+    let now = Duration::from_millis(now_in_millis());
+    let mut text = format!("\n  the job's state is {}", state_name(job.state(DEFAULT_GRACE)));
+    if let Some(schedule) = &job.schedule {
+        text.push_str(&format!("; its schedule is {}", clean(schedule, usize::MAX)));
+    }
+
+    if let Some(failure) = &job.last_failure {
+        text.push_str(&format!("\n  it last failed {}", attempt_in_text(failure, now)));
+    }
+    text
+}
+
+pub(crate) fn in_json(job: &Job, grace: Duration) -> Value {
+    let running = |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
+    json!({
+        "name": job.name.as_str(),
+        "state": state_name(job.state(grace)),
+        "schedule": job.schedule,
+        "next": job.next.as_secs(),
+        "due": job.due.as_secs(),
+        "running": job.running.as_ref().map(running),
+        "last_success": job.last_success.as_ref().map(attempt_in_json),
+        "last_failure": job.last_failure.as_ref().map(attempt_in_json),
+    })
+}
+
+/// Returns the same gauge that the library's loop records.
+pub(crate) fn in_prometheus_format(jobs: &[Job], prefix: &str) -> String {
+    const GAUGE: &str = "redsync_job_due_timestamp_seconds";
+
+    let mut text = format!("# HELP {GAUGE} The first scheduled time of a job since its last success.\n");
+    text.push_str(&format!("# TYPE {GAUGE} gauge\n"));
+    for job in jobs {
+        let mut labels = format!("name={}", label_value(job.name.as_str()));
+        if !prefix.is_empty() {
+            labels.push_str(&format!(",prefix={}", label_value(prefix)));
+        }
+        text.push_str(&format!("{GAUGE}{{{labels}}} {}\n", job.due.as_secs()));
+    }
+    text
+}
+
+fn label_value(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+}
+
+fn row(job: &Job, grace: Duration, now: Duration) -> [String; 6] {
+    let attempt = |attempt: &Option<JobAttempt>| match attempt {
+        Some(attempt) => attempt_in_text(attempt, now),
+        None => NOTHING.to_owned(),
+    };
+    [
+        names::shown(job.name.as_str()),
+        state_name(job.state(grace)).to_owned(),
+        clean(job.schedule.as_deref().unwrap_or(NOTHING), usize::MAX),
+        relative(job.next, now),
+        attempt(&job.last_success),
+        attempt(&job.last_failure),
+    ]
+}
+
+fn line(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
+    let mut line = String::new();
+    for (cell, width) in cells.iter().zip(widths) {
+        line.push_str(&format!("{:width$}  ", cell.as_ref()));
+    }
+    line.trim_end().to_owned()
+}
+
+/// `running for 3 h 2 min on web-1:20`.
+fn running_in_text(job: &Job) -> Option<String> {
+    let owner = owner(job.running.as_ref()?);
+    Some(match job.running_for {
+        Some(time) => format!("running for {} on {owner}", roughly(time)),
+        None => format!("running on {owner}"),
+    })
+}
+
+/// `3 h 2 min ago on web-1:20: exit code 3`.
+fn attempt_in_text(attempt: &JobAttempt, now: Duration) -> String {
+    // The other machine's clock may be a little ahead.
+    let began = attempt.holder.since().map_or(attempt.scheduled, Duration::from_millis).min(now);
+    let text = format!("{} on {}", relative(began, now), owner(&attempt.holder));
+
+    match &attempt.reason {
+        Some(reason) => format!("{text}: {}", clean(reason, usize::MAX)),
+        None if attempt.outcome == JobOutcome::Unknown => format!("{text} (outcome unknown)"),
+        None => text,
+    }
+}
+
+fn attempt_in_json(attempt: &JobAttempt) -> Value {
+    let outcome = match attempt.outcome {
+        JobOutcome::Succeeded => "succeeded",
+        JobOutcome::Failed => "failed",
+        JobOutcome::Crashed => "crashed",
+        _ => "unknown",
+    };
+    json!({
+        "scheduled": attempt.scheduled.as_secs(),
+        "started": attempt.holder.since().map(|since| since / 1_000),
+        "owner": attempt.holder.owner(),
+        "outcome": outcome,
+        "took_ms": attempt.took.map(millis),
+        "exit_code": attempt.exit_code,
+        "reason": attempt.reason,
+    })
+}
+
+fn owner(holder: &Holder) -> String {
+    clean(holder.owner().unwrap_or("an unknown machine"), usize::MAX)
+}
+
+const fn state_name(state: JobState) -> &'static str {
+    match state {
+        JobState::Ok => "ok",
+        JobState::Running => "running",
+        JobState::Overdue => "overdue",
+        _ => "failed",
+    }
+}
+
+/// How late a job may start before it is overdue, unless `--grace` says otherwise.
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(300);
+
+const HEADINGS: [&str; 6] = ["JOB", "STATE", "SCHEDULE", "NEXT", "LAST SUCCESS", "LAST FAILURE"];
+
+/// The columns that always stay in the row.
+const FIXED_COLUMNS: usize = 4;
+
+const MAX_WIDTH: usize = 120;
+
+/// An empty cell.
+const NOTHING: &str = "-";

@@ -1,0 +1,311 @@
+//! Derives the state of a scheduled job from its run record, its notes and its lock (protocol §12).
+//!
+//! Any note may be missing, and older versions write none. The clocks of machines differ, so attempts are
+//! ordered by their scheduled times, and then by the record and the last start.
+
+use std::time::Duration;
+
+use crate::node::Holder;
+use crate::primitives::once::notes::{Note, attempt_id};
+use crate::protocol::{LockName, ScheduledTime};
+
+/// What the nodes know about a job with a schedule: the result of [`Redsync::job`](crate::Redsync::job).
+///
+/// Points in time count from 1970.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Job {
+    /// The job's name, which is that of its lock.
+    pub name: LockName,
+    /// The text of its schedule. `None` if only versions before 0.1.4 have run the job.
+    pub schedule: Option<String>,
+    /// The first scheduled time that has not started.
+    pub next: Duration,
+    /// The first scheduled time since the last success. It stands still while the job fails, hangs or is not
+    /// called, so one alert on it covers all three. Zero if the job has failed and never succeeded.
+    pub due: Duration,
+    /// Who holds the job's lock.
+    pub running: Option<Holder>,
+    /// How long that holder has been running the job, if that is known.
+    pub running_for: Option<Duration>,
+    /// The last attempt that succeeded, or whose outcome is [unknown](JobOutcome::Unknown).
+    pub last_success: Option<JobAttempt>,
+    /// The last attempt that failed, even if a later one has succeeded.
+    pub last_failure: Option<JobAttempt>,
+    is_failing: bool,
+    /// How long ago the next time should have started.
+    late_by: Duration,
+}
+
+impl Job {
+    /// Returns the job's state when it was read, if a run may start as late as `grace` after its time.
+    ///
+    /// Runs never overlap, so `grace` must be longer than the longest run, plus any random delay.
+    pub fn state(&self, grace: Duration) -> JobState {
+        if self.is_failing {
+            JobState::Failed
+        } else if self.late_by > grace {
+            JobState::Overdue
+        } else if self.running.is_some() {
+            JobState::Running
+        } else {
+            JobState::Ok
+        }
+    }
+}
+
+/// The state of a [`Job`]. The first one that applies counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobState {
+    /// An attempt has failed or crashed, and none has succeeded since.
+    Failed,
+    /// The next time has not started within the grace period.
+    Overdue,
+    /// The job's lock is held.
+    Running,
+    /// The job's lock is free, and nothing is missing.
+    Ok,
+}
+
+/// One attempt to run a scheduled time.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct JobAttempt {
+    /// The scheduled time, counted from 1970.
+    pub scheduled: Duration,
+    /// Who made the attempt. [`Holder::since`] is when, by the clock of that machine.
+    pub holder: Holder,
+    /// How it ended.
+    pub outcome: JobOutcome,
+    /// How long it took, if that is known.
+    pub took: Option<Duration>,
+    /// The exit code of a command that failed.
+    pub exit_code: Option<i32>,
+    /// Why it failed, in a few fixed words. This is never the text of the job's error.
+    pub reason: Option<String>,
+}
+
+/// How a [`JobAttempt`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobOutcome {
+    /// It succeeded.
+    Succeeded,
+    /// It failed.
+    Failed,
+    /// It started, and then its lock ended without an outcome. Its process was probably killed.
+    Crashed,
+    /// Only its run record exists, as from a version before 0.1.4. A job that runs at most once may have
+    /// failed.
+    Unknown,
+}
+
+/// All that the nodes have about one job.
+pub(super) struct JobNotes {
+    pub(super) name: LockName,
+    /// The wall clock when they were read.
+    pub(super) now: Duration,
+    /// Who has the job's lock.
+    pub(super) holder: Option<Holder>,
+    /// The later of the two run records.
+    pub(super) record: Option<Note>,
+    pub(super) planned: Option<Note>,
+    pub(super) started: Option<Note>,
+    pub(super) succeeded: Option<Note>,
+    pub(super) failed: Option<Note>,
+}
+
+impl JobNotes {
+    /// Returns the job. `None` if it is unknown, or was taken off the list.
+    pub(super) fn to_job(&self) -> Option<Job> {
+        let plan = self.current_plan()?;
+        let success = self.last_success();
+        let failure = self.crashed_start().or(self.failed.as_ref());
+        let open_failure = failure.filter(|failure| !self.has_succeeded_after(failure));
+
+        let mut with_schedule = [&self.planned, &self.started].into_iter().flatten();
+        let with_schedule =
+            with_schedule.find(|note| note.time.schedule == plan.time.schedule && note.text().is_some());
+
+        let mut job = Job {
+            name: self.name.clone(),
+            schedule: with_schedule.and_then(Note::text).map(str::to_owned),
+            next: Duration::from_secs(plan.time.until),
+            due: Duration::from_secs(self.due(plan, open_failure)),
+            running: self.holder.clone(),
+            running_for: self.running_for(),
+            last_success: success.map(|(note, outcome)| attempt(note, outcome)),
+            last_failure: failure.map(|note| attempt(note, JobOutcome::Failed)),
+            is_failing: open_failure.is_some(),
+            late_by: self.late_by(plan.time),
+        };
+
+        if let Some(start) = self.crashed_start() {
+            let reason = Some("it ended without an outcome".to_owned());
+            job.last_failure = Some(JobAttempt { reason, ..attempt(start, JobOutcome::Crashed) });
+        }
+        if let Some(record) = self.record.as_ref().filter(|record| is_in_future(record, self.now)) {
+            // All calls fail until that time, and none of them leaves a note.
+            let reason = Some("its run record is for a future time, so a clock is or was wrong".to_owned());
+            job.last_failure = Some(JobAttempt { reason, ..attempt(record, JobOutcome::Failed) });
+            job.is_failing = true;
+            job.due = Duration::ZERO;
+        }
+        Some(job)
+    }
+
+    /// The start of an attempt that has neither an outcome nor the lock.
+    pub(super) fn crashed_start(&self) -> Option<&Note> {
+        let running = self.holder.as_ref().map(|holder| attempt_id(holder.token()));
+        self.unfinished_start().filter(|start| start.attempt() != running)
+    }
+
+    /// The time and the words of a `Planned` note that takes the job off the list until it next starts.
+    pub(super) fn tombstone(&self) -> Option<(ScheduledTime, String)> {
+        let mut time = self.last_attempt().or(self.planned.as_ref())?.time;
+        // The note must outlast all others.
+        let all = [&self.record, &self.planned, &self.started, &self.succeeded, &self.failed];
+        time.until = all.into_iter().flatten().map(|note| note.time.until).max()?;
+
+        Some((time, format!("forgotten={}", self.last_attempt_id())))
+    }
+
+    /// The note with the job's present schedule and its next time.
+    fn current_plan(&self) -> Option<&Note> {
+        let Some(planned) = &self.planned else { return self.last_attempt() };
+
+        if let Some(attempt_id) = planned.value::<u32>("forgotten") {
+            let is_new =
+                |last: &&Note| last.time.time > planned.time.time || self.last_attempt_id() != attempt_id;
+            return self.last_attempt().filter(is_new);
+        }
+
+        let Some(last) = self.last_attempt() else { return Some(planned) };
+        let is_plan_newer = if planned.time.schedule == last.time.schedule {
+            planned.time.until > last.time.until
+        } else {
+            planned.holder.since() > last.holder.since()
+        };
+        Some(if is_plan_newer { planned } else { last })
+    }
+
+    /// A note of the latest time that has started. If there are several, it is the start.
+    fn last_attempt(&self) -> Option<&Note> {
+        let notes = [&self.record, &self.failed, &self.succeeded, &self.started];
+        notes.into_iter().flatten().max_by_key(|note| note.time.time)
+    }
+
+    fn last_attempt_id(&self) -> u32 {
+        self.started.as_ref().and_then(Note::attempt).unwrap_or_default()
+    }
+
+    fn last_success(&self) -> Option<(&Note, JobOutcome)> {
+        let noted = self.succeeded.as_ref();
+        let is_later = |record: &&Note| noted.is_none_or(|noted| record.time.time > noted.time.time);
+        let Some(record) = self.record_of_success().filter(is_later) else {
+            return Some((noted?, JobOutcome::Succeeded));
+        };
+
+        // Only a start shows that the job is not one that writes its record before the work.
+        let has_start = self.started.as_ref().is_some_and(|start| start.time.time == record.time.time);
+        Some((record, if has_start { JobOutcome::Succeeded } else { JobOutcome::Unknown }))
+    }
+
+    /// The run record, unless a note says that it was written before the work.
+    fn record_of_success(&self) -> Option<&Note> {
+        let record = self.record.as_ref().filter(|record| !is_in_future(record, self.now))?;
+        let mut notes = self.started.iter().chain(&self.failed);
+        let is_early =
+            notes.any(|note| note.time.time >= record.time.time && note.value("at_most_once") == Some(true));
+        (!is_early).then_some(record)
+    }
+
+    fn has_succeeded_after(&self, failure: &Note) -> bool {
+        let Some((success, _)) = self.last_success() else { return false };
+        if success.time.time != failure.time.time {
+            return success.time.time > failure.time.time;
+        }
+
+        // Both were for the same time, so the later one decides. No attempt begins while a record exists.
+        if self.record_of_success().is_some_and(|record| record.time.time == success.time.time) {
+            return true;
+        }
+        match &self.started {
+            Some(start) if is_same_attempt(start, success) => true,
+            Some(start) if is_same_attempt(start, failure) => false,
+            _ => success.holder.since() > failure.holder.since(),
+        }
+    }
+
+    /// The last start, if its attempt has left no outcome.
+    fn unfinished_start(&self) -> Option<&Note> {
+        let start = self.started.as_ref()?;
+        let mut outcomes = self.succeeded.iter().chain(&self.failed);
+        let has_outcome =
+            outcomes.any(|outcome| outcome.time.time > start.time.time || is_same_attempt(outcome, start));
+        let is_recorded = self.record_of_success().is_some_and(|record| record.time.time >= start.time.time);
+        (!has_outcome && !is_recorded).then_some(start)
+    }
+
+    /// The first scheduled time since the last success.
+    fn due(&self, plan: &Note, open_failure: Option<&Note>) -> u64 {
+        let success = self.last_success().map(|(note, _)| note.time);
+
+        if let Some(failure) = open_failure {
+            // This must not move while the job keeps failing, or an alert would never fire.
+            return match success {
+                Some(success) if success.time == failure.time.time => success.time,
+                Some(success) if success.schedule == failure.time.schedule => success.until,
+                Some(success) => success.time,
+                None => 0,
+            };
+        }
+
+        let Some(start) = self.unfinished_start() else { return plan.time.until };
+        match success {
+            Some(success) if success.schedule == start.time.schedule => success.until.min(start.time.time),
+            _ => start.time.time,
+        }
+    }
+
+    fn late_by(&self, plan: ScheduledTime) -> Duration {
+        let late_by = self.now.saturating_sub(Duration::from_secs(plan.until));
+
+        // An older version does not note its start. If it has asked for the lock at the next time, that time
+        // has started, and the one after it is about a gap later.
+        let asked_at = self.holder.as_ref().and_then(Holder::since).map(Duration::from_millis);
+        if asked_at.is_some_and(|at| plan.is_early_for_next(at)) && self.unfinished_start().is_none() {
+            return late_by.saturating_sub(Duration::from_secs(plan.until.saturating_sub(plan.time)));
+        }
+        late_by
+    }
+
+    fn running_for(&self) -> Option<Duration> {
+        let holder = self.holder.as_ref()?;
+        // The lock's token has the time at which its holder began to wait. The note has the real start.
+        let start = self.started.as_ref().filter(|start| start.attempt() == Some(attempt_id(holder.token())));
+        let since = start.map_or(holder, |start| &start.holder).since()?;
+        Some(self.now.saturating_sub(Duration::from_millis(since)))
+    }
+}
+
+/// True if the note was written under a clock that was far ahead of `now`.
+pub(super) fn is_in_future(note: &Note, now: Duration) -> bool {
+    Duration::from_secs(note.time.time) > now + ScheduledTime::TOLERANCE
+}
+
+fn is_same_attempt(one: &Note, other: &Note) -> bool {
+    one.time.time == other.time.time && one.attempt() == other.attempt()
+}
+
+fn attempt(note: &Note, outcome: JobOutcome) -> JobAttempt {
+    JobAttempt {
+        scheduled: Duration::from_secs(note.time.time),
+        holder: note.holder.clone(),
+        outcome,
+        took: note.value("took").map(Duration::from_millis),
+        exit_code: note.value("code"),
+        reason: note.text().map(str::to_owned),
+    }
+}

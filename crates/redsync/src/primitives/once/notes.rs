@@ -1,0 +1,227 @@
+//! Notes about a scheduled job for its operators: its plan, and its last start, success and failure (protocol
+//! §12).
+//!
+//! Each kind of note is one lease, which a writer releases and acquires again. No note decides whether a job
+//! runs, so all writes are best effort. A note's name has the form of a run record, so that older versions
+//! leave it out of `ls`, and a local store keeps it through a reboot.
+
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::run_records::{RunRecords, named};
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::events::RequestKind;
+use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, drawn_token};
+use crate::protocol::{Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token};
+
+/// Writes the notes of one attempt to run a scheduled time. Public for the command.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct AttemptLog {
+    writer: NoteWriter,
+    id: u32,
+    at_most_once: bool,
+    began: Instant,
+}
+
+impl AttemptLog {
+    /// Begins the log of an attempt that runs under the lock with `token`.
+    pub(super) fn new(records: &RunRecords, time: ScheduledTime, token: &Token) -> Self {
+        Self {
+            writer: NoteWriter::for_job(records, time),
+            id: attempt_id(token.as_str()),
+            at_most_once: records.at_most_once,
+            began: records.engine.clock.now(),
+        }
+    }
+
+    pub(super) async fn started(&self, schedule: &str) {
+        self.write(NoteKind::Started, &format!("| {schedule}")).await;
+    }
+
+    /// Notes that the attempt has succeeded.
+    pub async fn succeeded(&self) {
+        self.write(NoteKind::Succeeded, &format!("took={}", self.took().as_millis())).await;
+    }
+
+    /// Notes that the attempt has failed. All clients can read `reason`, so it must not quote the job.
+    pub async fn failed(&self, exit_code: Option<i32>, reason: &str) {
+        let mut words = format!("took={}", self.took().as_millis());
+        if let Some(code) = exit_code {
+            words.push_str(&format!(" code={code}"));
+        }
+        self.write(NoteKind::Failed, &format!("{words} | {reason}")).await;
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) const fn time(&self) -> ScheduledTime {
+        self.writer.time
+    }
+
+    pub(super) fn took(&self) -> Duration {
+        self.writer.engine.clock.now().saturating_since(self.began)
+    }
+
+    async fn write(&self, kind: NoteKind, words: &str) {
+        let words = format!("attempt={} at_most_once={} {words}", self.id, self.at_most_once);
+        // A missing note must not change anything for the job.
+        let _ = self.writer.write(kind, &words).await;
+    }
+}
+
+/// Writes notes about one scheduled time of a job.
+#[derive(Clone, Debug)]
+pub(crate) struct NoteWriter {
+    engine: Arc<Engine>,
+    job: LockName,
+    time: ScheduledTime,
+    owner: OwnerLabel,
+    /// The wall clock when this writer was made. All its notes have this time.
+    since_millis: u64,
+    request_timeout: Duration,
+}
+
+impl NoteWriter {
+    pub(crate) fn new(
+        engine: &Arc<Engine>,
+        job: &LockName,
+        time: ScheduledTime,
+        request_timeout: Duration,
+    ) -> Self {
+        Self {
+            engine: Arc::clone(engine),
+            job: job.clone(),
+            time,
+            owner: engine.defaults.owner.clone(),
+            since_millis: engine.clock.wall_micros() / 1_000,
+            request_timeout,
+        }
+    }
+
+    /// A writer with the owner and the timeout of the job's own options.
+    pub(super) fn for_job(records: &RunRecords, time: ScheduledTime) -> Self {
+        let mut writer = Self::new(&records.engine, &records.job, time, records.config.timing.timeout);
+        if let Some(Ok(owner)) = records.config.claim.token.owner().map(OwnerLabel::new) {
+            writer.owner = owner;
+        }
+        writer
+    }
+
+    /// Replaces the note of this `kind`, and waits for a majority of the nodes. Never retries.
+    pub(crate) async fn write(&self, kind: NoteKind, words: &str) -> Result<(), Error> {
+        let claim = self.claim(kind, words)?;
+
+        // Each node gets three requests in a row.
+        let timeout = self.request_timeout * 3;
+        let answers = self.engine.broadcast(RequestKind::Acquire, self.engine.everyone(), timeout, |node| {
+            let claim = claim.clone();
+            async move { replace_note(&*node, &claim).await }
+        });
+        self.engine.await_majority(&claim.name, answers, |_, returned| returned).await
+    }
+
+    fn claim(&self, kind: NoteKind, words: &str) -> Result<Claim, Error> {
+        let name = kind.name(&self.job)?;
+        self.engine.defaults.check_name(&name)?;
+
+        // Only a very long schedule does not fit.
+        let mut payload = format!("{} {words}", self.time.payload());
+        while payload.len() > Payload::MAX_BYTES {
+            payload.pop();
+        }
+
+        let token = drawn_token(&self.owner, self.since_millis, false).with_payload(&Payload::new(payload)?);
+        let expiry = Expiry::new(self.time.record_expiry(Duration::from_millis(self.since_millis)))?;
+        Ok(Claim::new(name, token, expiry))
+    }
+}
+
+async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
+    // A key that is no note belongs to someone else, and stays.
+    let holder = node.inspect(&claim.name).await?.holder;
+    if let Some(older) = holder.and_then(Note::parse) {
+        let token = named(Token::from_text(older.holder.token()))?;
+        node.release(&claim.name, &token, Succession::HandOver).await?;
+    }
+
+    match node.acquire(claim).await? {
+        Acquired::Granted(_) => Ok(()),
+        Acquired::Taken(_) => Err(NodeFault::refused("NAME", "another key has the name of the job's note")),
+    }
+}
+
+/// A note or a run record. Its payload is `TIME UNTIL HASH KEY=VALUE... | TEXT`, and a run record has only the
+/// first three words. Readers skip the keys that they do not know.
+#[derive(Clone, Debug)]
+pub(crate) struct Note {
+    pub(crate) time: ScheduledTime,
+    /// Who wrote it, and when the attempt began.
+    pub(crate) holder: Holder,
+}
+
+impl Note {
+    pub(crate) fn parse(holder: Holder) -> Option<Self> {
+        let time = ScheduledTime::in_payload(holder.payload()?)?;
+        Some(Self { time, holder })
+    }
+
+    pub(crate) fn value<T: FromStr>(&self, key: &str) -> Option<T> {
+        let mut words = self.holder.payload()?.split(' ').take_while(|word| *word != "|");
+        words.find_map(|word| word.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
+    }
+
+    /// The schedule, or the reason of a failure.
+    pub(crate) fn text(&self) -> Option<&str> {
+        let (_, text) = self.holder.payload()?.split_once(" | ")?;
+        Some(text)
+    }
+
+    /// The [id](attempt_id) of the attempt that wrote this.
+    pub(crate) fn attempt(&self) -> Option<u32> {
+        self.value("attempt")
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NoteKind {
+    /// A loop has started with this schedule, or an operator has taken the job off the list.
+    Planned,
+    Started,
+    Succeeded,
+    Failed,
+}
+
+impl NoteKind {
+    const ALL: [Self; 4] = [Self::Planned, Self::Started, Self::Succeeded, Self::Failed];
+
+    pub(crate) fn name(self, job: &LockName) -> Result<LockName, InvalidOption> {
+        LockName::new(format!("{job}{}:done:at:0", self.suffix()))
+    }
+
+    /// The job, if `name` is that of one of its notes or run records.
+    pub(crate) fn job_of(name: &LockName) -> Option<&str> {
+        let job = ScheduledTime::job_of(name)?;
+        Some(Self::ALL.iter().find_map(|kind| job.strip_suffix(kind.suffix())).unwrap_or(job))
+    }
+
+    const fn suffix(self) -> &'static str {
+        match self {
+            Self::Planned => ":redsync-planned",
+            Self::Started => ":redsync-started",
+            Self::Succeeded => ":redsync-succeeded",
+            Self::Failed => ":redsync-failed",
+        }
+    }
+}
+
+/// Identifies an attempt by the token of its lock. Nodes shorten long tokens, so only the start counts.
+pub(crate) fn attempt_id(token: &str) -> u32 {
+    fnv_1a(token.bytes().take(64))
+}
+
+/// A hash that is the same in all versions.
+pub(super) fn fnv_1a(bytes: impl Iterator<Item = u8>) -> u32 {
+    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}

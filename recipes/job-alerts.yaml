@@ -1,0 +1,27 @@
+# Prometheus rules for scheduled jobs. A service that runs `repeat` records the metrics itself. For cron jobs, let a
+# textfile collector read the output of `redsync jobs --prometheus`.
+#
+# If one Prometheus watches several environments, add the labels that tell them apart to each `by (...)`. Otherwise a
+# healthy job in staging hides a failing one in production.
+groups:
+  - name: redsync-jobs
+    rules:
+      # Covers jobs that fail, hang or are not called. The threshold must be longer than the longest run, plus any
+      # random delay of the start.
+      - alert: RedsyncJobLate
+        expr: time() - max by (prefix, name) (redsync_job_due_timestamp_seconds) > 3600
+        annotations:
+          summary: "{{ $labels.name }} has been due for over an hour, and has not succeeded"
+
+      # Needed for jobs that run at most once: the other replicas take a failed run for done.
+      - alert: RedsyncJobFailed
+        expr: sum by (prefix, name) (increase(redsync_job_runs_total{outcome="failed"}[15m])) > 0
+        annotations:
+          summary: "{{ $labels.name }} has failed"
+
+      # A job vanishes from the list if the servers lose their data. Write one such rule for each of your jobs.
+      - alert: RedsyncJobVanished
+        expr: absent(redsync_job_due_timestamp_seconds{name="dump"})
+        for: 15m
+        annotations:
+          summary: "nothing reports on {{ $labels.name }}"
