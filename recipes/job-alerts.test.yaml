@@ -42,10 +42,11 @@ tests:
           - exp_labels: { name: pay }
             exp_annotations: { summary: "pay has failed" }
 
-  - name: a job vanishes
+  - name: a job vanishes, although another prefix has one of that name
     interval: 5m
     input_series:
       - { series: 'redsync_job_due_timestamp_seconds{name="dump"}', values: "86400x3 stale" }
+      - { series: 'redsync_job_due_timestamp_seconds{name="dump",prefix="staging:"}', values: "86400x12" }
     alert_rule_test:
       - eval_time: 40m
         alertname: RedsyncJobVanished

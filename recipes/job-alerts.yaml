@@ -19,9 +19,10 @@ groups:
         annotations:
           summary: "{{ $labels.name }} has failed"
 
-      # A job vanishes from the list if the servers lose their data. Write one such rule for each of your jobs.
+      # A job vanishes from the list if the servers lose their data. Write one such rule for each of your jobs, in
+      # each environment: with a prefix, write it in place of the empty one.
       - alert: RedsyncJobVanished
-        expr: absent(redsync_job_due_timestamp_seconds{name="dump"})
+        expr: absent(redsync_job_due_timestamp_seconds{name="dump", prefix=""})
         for: 15m
         annotations:
           summary: "nothing reports on {{ $labels.name }}"

@@ -55,6 +55,8 @@ fn a_failure_shows_first_with_its_machine_and_exit_code_but_without_its_command(
     assert!(machine.redsync(["status", "dump"]).stdout.contains("on web-2: exit code 3"));
     assert!(server.keys().iter().all(|key| !server.get(key).unwrap().contains("secret")));
     assert_eq!(machine.redsync(["ls"]).stdout, "");
+    assert!(!machine.redsync(["ls", "--json", "--all"]).stdout.contains(":redsync-"));
+    assert!(machine.redsync(["ls", "dump:redsync-*"]).stdout.contains("is a note about a job"));
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub use crate::node::list::Search;
 pub use crate::node::place::QueueEntry;
 pub use crate::primitives::election::{Leader, LeaderState, Observer};
 pub use crate::primitives::once::LastRun;
+#[doc(hidden)]
+pub use crate::primitives::once::notes::is_job_note;
 #[cfg(feature = "schedule")]
 #[doc(hidden)]
 pub use crate::primitives::once::repeat::next_times;

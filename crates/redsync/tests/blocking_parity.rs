@@ -13,6 +13,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("Redsync::builder", "both interfaces use one builder: `blocking::Redsync::build` takes it"),
     ("Redsync::health", "it is hidden, and serves the command"),
     ("Guards::extend_without_retries", "it is hidden, and serves the command"),
+    ("AttemptLog::failed", "it is hidden, and serves the command"),
+    ("AttemptLog::succeeded", "it is hidden, and serves the command"),
     ("Turn::take_log", "it is hidden, and serves the command"),
     ("Once::time_of_call", "it is hidden, and serves the command"),
     ("Once::for_this_call", "it is hidden, and serves the command"),

@@ -10,10 +10,12 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
 
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use redsync::{Redsync, Wait};
+use redsync::node::NodeFault;
+use redsync::{Redsync, Remedy, Wait};
 use redsync_testkit::{Proxy, RedisServer, servers};
 use support::calendar::{Calendar, START};
 use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
+use support::scripted::Kind;
 use support::{DEADLINE, over};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -851,4 +853,37 @@ fn the_loop_of_a_job_reports_each_run_and_when_the_job_is_due() {
     assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=succeeded}"] as u64, 1);
     assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=failed}"] as u64, 1);
     assert_eq!(metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64, START + 2 * 3_600);
+}
+
+#[test]
+fn a_loop_whose_calls_fail_does_not_report_its_job_as_healthy() {
+    let metrics = metrics_of(|| async {
+        tokio::time::pause();
+        let calendar = Calendar::new();
+        // The nodes refuse all calls of a machine whose clock is a day ahead.
+        let client = calendar.ahead_by(86_400_000).client(&calendar.nodes(1));
+        let job = client.once_at("dump", "TZ=UTC @hourly");
+        job.repeat(calendar.at(600.0), async |_| Ok::<(), &str>(())).await.unwrap();
+    });
+
+    assert_eq!(metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64, START + 86_400);
+}
+
+#[test]
+fn a_note_that_the_user_may_not_write_is_no_error_of_the_node() {
+    let metrics = metrics_of(|| async {
+        tokio::time::pause();
+        let calendar = Calendar::new();
+        let nodes = calendar.nodes(1);
+        nodes[0].on(&[Kind::Acquire], |request, apply| {
+            let is_note = request.name.as_str().contains(":redsync-");
+            let refusal = NodeFault::refused("NOPERM", "no such right").with_remedy(Remedy::Access);
+            async move { if is_note { Err(refusal) } else { apply.await } }
+        });
+        let job = calendar.client(&nodes).once_at("dump", "TZ=UTC @hourly").at_most_once();
+        job.run(async { Ok::<(), &str>(()) }).await.unwrap().unwrap().unwrap();
+    });
+
+    let mut errors = metrics.iter().filter(|(name, _)| name.starts_with("redsync_node_errors_total"));
+    assert!(errors.all(|(_, count)| *count == 0.0), "{metrics:?}");
 }

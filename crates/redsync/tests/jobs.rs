@@ -116,7 +116,7 @@ async fn outcomes_show_under_sentinel_and_in_a_cluster() {
     let sentinels = Sentinels::start();
     let cluster = Cluster::start();
 
-    for url in [sentinels.url("primary"), cluster.url()] {
+    for url in [sentinels.url("mymaster"), cluster.url()] {
         let redsync = over([format!("{url}?failover=off")]);
         assert_outcomes_show(redsync.once_at("job", RARELY), &redsync).await;
     }
@@ -352,6 +352,18 @@ async fn a_sleeping_loop_ends_at_a_shutdown_and_its_plan_shows() {
     let (ended, ()) = tokio::join!(job.repeat(pending::<()>(), |_| ready(Ok::<(), &str>(()))), shutdown);
 
     assert_eq!((ended.unwrap_err().kind(), site.calendar.seconds()), (ErrorKind::ShutDown, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_restarts_does_not_hide_a_missed_first_time() {
+    let site = Site::new();
+    let work = |_| ready(Ok::<(), &str>(()));
+    site.hourly().repeat(site.at(0.5), work).await.unwrap();
+
+    site.at(1.5).await;
+    site.hourly().repeat(site.at(1.6), work).await.unwrap();
+
+    assert_eq!(site.summary().await, (JobState::Overdue, 1, 1));
 }
 
 #[tokio::test(start_paused = true)]

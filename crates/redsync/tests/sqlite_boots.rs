@@ -289,3 +289,17 @@ async fn run_records_outlive_a_reboot_and_age_meanwhile() {
         assert!(client().inspect("lock").await.unwrap().holder().is_none());
     }
 }
+
+#[tokio::test]
+async fn the_outcome_of_a_job_outlives_a_reboot() {
+    let machine = Machine::new();
+    let client = || Redsync::new(SqliteNode::new(machine.path())).unwrap();
+    let job = client().once_at("job", "TZ=UTC 0 0 29 2 */7").at_most_once();
+    job.run(async { Err::<(), _>("it fails") }).await.unwrap().unwrap().unwrap_err();
+    drop(job);
+
+    machine.restart(Duration::from_secs(3_600));
+
+    let job = client().job("job").await.unwrap().unwrap();
+    assert_eq!(job.last_failure.unwrap().reason.unwrap(), "it returned an error");
+}

@@ -19,13 +19,18 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
         None => Search::everything(),
     };
     let search = if args.all { search.and_others() } else { search };
-    let listing = fleet.redsync.list(&search).await?;
+    let mut listing = fleet.redsync.list(&search).await?;
+    // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for them.
+    if !search.pattern.as_str().contains(":redsync-") {
+        listing.locks.retain(|lock| !RunRecord::of(lock).is_some_and(|record| record.is_note));
+    }
     let has_quorum = listing.failures.len() <= fleet.tolerated();
     if report.json {
         print(&in_json(search.pattern.as_str(), fleet.addresses(), &listing))?;
     } else {
         let mut lines = held_in_text(&listing);
-        if report.verbose || args.all || search.pattern.as_str().contains(":done") {
+        let pattern = search.pattern.as_str();
+        if report.verbose || args.all || pattern.contains(":done") || pattern.contains(":redsync-") {
             lines.extend(listing.locks.iter().filter_map(RunRecord::of).map(|record| record.in_text()));
         }
         if report.verbose {

@@ -79,8 +79,12 @@ async fn job_history(fleet: &Fleet, args: &StatusArgs, report: &Report) -> (Opti
         (None, Some(Some(job))) => jobs::status_lines(&job),
         (Some(run), None) => run.in_text(run.time.until),
         (None, _) if is_for_script => String::new(),
-        // A job that has moved to --every may have been taken off the list.
-        (_, Some(None)) | (None, None) => run_records::last_runs(fleet, &args.name).await,
+        (None, _) => run_records::last_runs(fleet, &args.name).await,
+        // The job was taken off the list, perhaps because it has moved to --every.
+        (Some(run), Some(None)) => {
+            let runs = run_records::last_runs(fleet, &args.name).await;
+            if runs.is_empty() { run.in_text(run.time.until) } else { runs }
+        }
     };
     (last_run, text)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft};
+use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft, is_job_note};
 use redsync_proto::words::in_words;
 use redsync_proto::{LockName, Period, ScheduledTime};
 use serde_json::{Value, json};
@@ -96,6 +96,7 @@ pub(crate) struct RunRecord<'a> {
     /// `None` for a job with a schedule.
     period: Option<Period>,
     is_of_run: bool,
+    pub(crate) is_note: bool,
     holder: &'a Holder,
 }
 
@@ -108,14 +109,19 @@ impl<'a> RunRecord<'a> {
         };
         let holder = lock.holders.iter().max_by_key(|holder| left_of(holder))?;
         let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
-        (!is_lock).then_some(Self { name: lock.name.as_str(), job, period, is_of_run, holder })
+        let is_note = is_job_note(&lock.name);
+        (!is_lock).then_some(Self { name: lock.name.as_str(), job, period, is_of_run, is_note, holder })
     }
 
     /// A line of `ls`.
     pub(crate) fn in_text(&self) -> String {
-        match self.is_of_run {
-            true => format!("{}  {}  marks a run of a job", names::shown(self.name), self.run()),
-            false => format!("{}  marks a call of a job", names::shown(self.name)),
+        let name = names::shown(self.name);
+        if self.is_note {
+            format!("{name}  is a note about a job")
+        } else if self.is_of_run {
+            format!("{name}  {}  marks a run of a job", self.run())
+        } else {
+            format!("{name}  marks a call of a job")
         }
     }
 

@@ -452,8 +452,11 @@ impl Once {
         let log = AttemptLog::new(records, time, &guard.state.config.claim.token);
 
         if self.at_most_once {
-            // The record comes next, and alone it would look like a success.
-            log.started(&self.schedule_text).await;
+            // The record comes next, and alone it would look like a success. A slow note must leave most of the
+            // lock's validity to the record and the work.
+            let clock = &*records.engine.clock;
+            let deadline = clock.now() + guard.remaining() / 4;
+            until(clock, Some(deadline), log.started(&self.schedule_text)).await;
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);
@@ -582,7 +585,8 @@ impl JobCall {
 /// The right to do one run of a job: what [`Once::begin`] returns.
 ///
 /// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the
-/// next caller gets the turn.
+/// next caller gets the turn. For a job with a schedule, operators then see a
+/// [crash](crate::inspect::JobOutcome::Crashed), so also finish a turn that runs at most once.
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller"]
 pub struct Turn {

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use super::run_records::{RunRecords, named};
 use crate::engine::Engine;
-use crate::error::Error;
+use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
-use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, drawn_token};
+use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Remedy, Succession, drawn_token};
 use crate::protocol::{Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token};
 
 /// Writes the notes of one attempt to run a scheduled time. Public for the command.
@@ -117,9 +117,20 @@ impl NoteWriter {
         let timeout = self.request_timeout * 3;
         let answers = self.engine.broadcast(RequestKind::Acquire, self.engine.everyone(), timeout, |node| {
             let claim = claim.clone();
-            async move { replace_note(&*node, &claim).await }
+            async move {
+                match replace_note(&*node, &claim).await {
+                    // A user needs no rights for notes, so the metrics must not count this as a node's error.
+                    Err(fault) if fault.remedy() == Some(Remedy::Access) => Ok(Err(fault)),
+                    written => written.map(Ok),
+                }
+            }
         });
-        self.engine.await_majority(&claim.name, answers, |_, returned| returned).await
+
+        let engine = Arc::clone(&self.engine);
+        let on_reply = move |index: usize, returned: Result<Result<(), NodeFault>, NodeError>| {
+            returned?.map_err(|source| NodeError::Failed { node: engine.nodes[index].to_string(), source })
+        };
+        self.engine.await_majority(&claim.name, answers, on_reply).await
     }
 
     fn claim(&self, kind: NoteKind, words: &str) -> Result<Claim, Error> {
@@ -214,6 +225,12 @@ impl NoteKind {
             Self::Failed => ":redsync-failed",
         }
     }
+}
+
+/// True if `name` is that of a note about a job. For the command.
+#[doc(hidden)]
+pub fn is_job_note(name: &LockName) -> bool {
+    NoteKind::job_of(name) != ScheduledTime::job_of(name)
 }
 
 /// Identifies an attempt by the token of its lock. Nodes shorten long tokens, so only the start counts.

@@ -15,14 +15,12 @@ use std::time::Duration;
 use super::notes::{NoteKind, NoteWriter};
 use super::run_records::{Due, JobStatus};
 use super::schedule::Schedule;
-use super::{Cadence, JobCall, Once, Turn};
+use super::{Cadence, Once, Turn};
 use crate::error::{Error, ErrorKind, Lost};
 use crate::events::{self, JobLabels};
-use crate::lock::guard::Guard;
 use crate::primitives::stop::Stop;
 use crate::protocol::{InvalidOption, ScheduledTime};
 use crate::redsync::Redsync;
-use crate::wait::TryLimit;
 
 /// # Jobs with a schedule
 impl Redsync {
@@ -188,7 +186,8 @@ impl RepeatLoop {
             };
             self.last = Some(time);
             if is_first {
-                events::job_due(&self.labels, time.until);
+                // Until the nodes have answered, the latest time may be one that was missed.
+                events::job_due(&self.labels, time.time);
             }
 
             if let Some(turn) = self.call_with_retries(time, is_first).await? {
@@ -289,7 +288,10 @@ impl RepeatLoop {
 
     /// As [`Once::begin`]. Also returns `None` after the stop.
     async fn call(&self, job: &Once, time: ScheduledTime, is_first: bool) -> Result<Option<Turn>, Error> {
-        let Some(locked) = self.unless_stopped(self.lock_if_due(job, time, is_first)).await? else {
+        if is_first && self.unless_stopped(self.was_missed(job, time)).await? != Some(true) {
+            return Ok(None);
+        }
+        let Some(locked) = self.unless_stopped(job.call_and_lock()).await? else {
             return Ok(None);
         };
 
@@ -304,27 +306,28 @@ impl RepeatLoop {
         Ok(turn)
     }
 
-    /// Takes the job's lock unless `time` has run. The first time of a loop runs only if it was missed, not if
-    /// the job or its schedule is new.
-    async fn lock_if_due(
-        &self,
-        job: &Once,
-        time: ScheduledTime,
-        is_first: bool,
-    ) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
-        if is_first {
-            let records = job.clone().run_if_unknown(true).records()?;
-            let JobStatus::Due(Due { missed_since: Some(missed_since), .. }) = records.query(None).await?
-            else {
+    /// True if the loop must make up for `time`, its first. It does not if the job or its schedule is new.
+    async fn was_missed(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
+        let records = job.clone().run_if_unknown(true).records()?;
+        if let JobStatus::Due(Due { missed_since: Some(missed_since), .. }) = records.query(None).await? {
+            events::job_due(&self.labels, missed_since);
+            return Ok(true);
+        }
+
+        let known = job.mutex.redsync.job(&records.job).await.ok().flatten();
+        match known {
+            // A new plan would hide a time that has been missed since the old one.
+            Some(known) if known.schedule.as_deref() == Some(&*job.schedule_text) => {
+                events::job_due(&self.labels, known.due.as_secs());
+            }
+            _ => {
                 // This lets operators see the schedule before its first run. It may fail, like any note.
                 let writer = NoteWriter::for_job(&records, time);
                 let _ = writer.write(NoteKind::Planned, &format!("| {}", job.schedule_text)).await;
-                return Ok(None);
-            };
-            events::job_due(&self.labels, missed_since);
+                events::job_due(&self.labels, time.until);
+            }
         }
-
-        job.call_and_lock().await
+        Ok(false)
     }
 
     /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
