@@ -8,6 +8,9 @@
 //!    dropped the guard itself, the release waits for the exit of the process.
 //! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, that lock is left to
 //!    expire.
+//!
+//! Two functions without I/O decide all this: [`EndOfGuard::decide`] when a guard is dropped or unlocked, and
+//! [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of the file carries that out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,91 @@ pub(crate) enum Work {
     Unknown,
 }
 
+/// The facts about a guard that is dropped or unlocked.
+#[derive(Clone, Copy, Debug)]
+struct EndOfGuard {
+    now: Instant,
+    is_lost: bool,
+    /// True if no work can run any more: the guard is being unlocked, or the work's own thread drops it.
+    has_work_ended: bool,
+    /// When a `run` future was dropped before its work had ended.
+    cut_off: Option<Instant>,
+    lock_delay: Duration,
+    /// The end of `hold_at_least`.
+    hold_until: Option<Instant>,
+}
+
+/// What happens to the leases of a guard that ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseEnd {
+    Release,
+    /// They are set to expire at the end of `hold_at_least`.
+    HoldUntil(Instant),
+    /// They are set to expire at the end of the `lock_delay`, and are then handed over.
+    DelayUntil(Instant),
+    /// They are left to expire.
+    Expire,
+}
+
+impl EndOfGuard {
+    /// Decides how the lock ends. Also returns what is known about the work, which says when the request is sent.
+    fn decide(self) -> (LeaseEnd, Work) {
+        let cut_off = self.cut_off.filter(|_| !self.has_work_ended);
+        let work = match cut_off {
+            _ if self.has_work_ended => Work::Ended,
+            Some(at) if self.now < at + CUT_OFF_GRACE => Work::CutOff(at),
+            _ => Work::Unknown,
+        };
+
+        let delay_until = cut_off.map(|at| at + self.lock_delay);
+        let closed_until = self.hold_until.max(delay_until).filter(|until| self.now < *until);
+        let end = match closed_until {
+            // The delay gives the former holder's writes time to finish, so nothing may free the lock earlier.
+            _ if self.is_lost && !self.lock_delay.is_zero() => LeaseEnd::Expire,
+            _ if self.is_lost => LeaseEnd::Release,
+            Some(until) if closed_until == delay_until => LeaseEnd::DelayUntil(until),
+            Some(until) => LeaseEnd::HoldUntil(until),
+            None => LeaseEnd::Release,
+        };
+        (end, work)
+    }
+}
+
+/// The facts about a background release that its runtime has dropped unfinished.
+#[derive(Clone, Copy, Debug)]
+struct EndOfRuntime {
+    work: Work,
+    /// True if the runtime was closing already when the guard was dropped.
+    was_closing: bool,
+    has_lock_delay: bool,
+    /// True if the leases must last longer than they do, for `hold_at_least`.
+    must_extend: bool,
+}
+
+/// When the spare runtime sends a request that the program's runtime has dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rescue {
+    /// At once, and the end of the runtime waits for it.
+    NowAndWait,
+    Now,
+    AtExit,
+    Never,
+}
+
+impl EndOfRuntime {
+    const fn decide(self) -> Rescue {
+        match (self.work, self.was_closing) {
+            // A closing runtime drops its waiters one by one, and must not wait for each.
+            (Work::NotBegun, true) => Rescue::Now,
+            (Work::NotBegun | Work::Ended, _) | (Work::Unknown, false) => Rescue::NowAndWait,
+            _ if self.must_extend => Rescue::NowAndWait,
+            _ if self.has_lock_delay => Rescue::Never,
+            // SAFETY RULE (protocol §8): threads of the work may run until the process exits.
+            (Work::CutOff(_), _) | (Work::Unknown, true) => Rescue::AtExit,
+        }
+    }
+}
+
 impl TokenState {
     /// Records whether the last `run` future was dropped before its work had ended.
     pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
@@ -50,31 +138,47 @@ impl TokenState {
         self.release_in_background(Work::NotBegun, |_| {});
     }
 
+    /// Decides how the lock ends if its guard ends now. Also returns whether the guard is lost.
+    #[inline]
+    pub(crate) fn plan_end(&self, has_work_ended: bool) -> (LeaseEnd, Work, bool) {
+        let hold_until = self.config.options().hold_at_least.map(|least| self.held_since() + least);
+        let now = self.engine.clock.now();
+
+        let mut inner = self.lock();
+        let is_lost = inner.leases.standing(now) == Standing::Lost;
+        let cut_off = inner.cut_off;
+        drop(inner);
+
+        let lock_delay = self.lock_delay();
+        let (end, work) =
+            EndOfGuard { now, is_lost, has_work_ended, cut_off, lock_delay, hold_until }.decide();
+        (end, work, is_lost)
+    }
+
     /// Ends the lock of a dropped guard in the background, and records the outcome as an event. Never blocks.
     pub(crate) fn abandon_guard(self: &Arc<Self>, has_work_ended: bool) {
         // A shutdown must find either the guard or its release.
         let _counted = self.engine.tasks.count_task();
-        let cut_off = self.lock().cut_off.filter(|_| !has_work_ended);
+        let (end, work, is_lost) = self.plan_end(has_work_ended);
+
         // A lost guard always reports `Lost`. `unlock` does the same.
-        let lost = (self.standing() == Standing::Lost).then(|| Error::Lost(self.lost()));
-        if lost.is_some() && self.leave_to_lock_delay() {
-            return events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
-        }
-        let work = match cut_off {
-            _ if has_work_ended => Work::Ended,
-            Some(at) if self.engine.clock.now() < at + CUT_OFF_GRACE => Work::CutOff(at),
-            _ => Work::Unknown,
+        let lost = is_lost.then(|| Error::Lost(self.lost()));
+        let hold = match end {
+            LeaseEnd::Release => None,
+            LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until) => self.begin_minimum_hold(until),
+            LeaseEnd::Expire => {
+                self.hand_on();
+                return events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
+            }
         };
+
         let state = Arc::clone(self);
-        let on_outcome = move |released| {
-            state.report_release(&lost.map_or(released, Err));
-        };
-        let reopens = cut_off.map(|at| at + self.lock_delay());
-        let Some(hold) = self.begin_minimum_hold(reopens) else {
+        let on_outcome = move |released| state.report_release(&lost.map_or(released, Err));
+        let Some(hold) = hold else {
             return self.release_in_background(work, on_outcome);
         };
-        if reopens == Some(hold.until) {
-            self.hand_over_at(hold.until);
+        if let LeaseEnd::DelayUntil(until) = end {
+            self.hand_over_at(until);
         }
         hold.run(work, on_outcome);
     }
@@ -87,18 +191,6 @@ impl TokenState {
             state.engine.clock.sleep_until(opens).await;
             state.send_release(state.engine.everyone()).finish().await;
         });
-    }
-
-    /// Lets the leases of a lost lock expire instead of releasing them, if the lock has a `lock_delay`.
-    /// Returns false if it has none.
-    ///
-    /// The delay gives the former holder's writes time to finish, so nothing may free the lock earlier.
-    pub(crate) fn leave_to_lock_delay(self: &Arc<Self>) -> bool {
-        let has_delay = !self.lock_delay().is_zero();
-        if has_delay {
-            self.hand_on();
-        }
-        has_delay
     }
 
     fn lock_delay(&self) -> Duration {
@@ -149,23 +241,93 @@ impl<D: OnOutcome> Drop for Ending<D> {
         let Some(release) = self.release.take() else { return };
         let state = Arc::clone(&release.state);
         state.expect_no_grants();
-        let (rescues, ended) = (Arc::clone(&state.engine.rescues), self.scope.runtime);
-        let (is_closing, delay) = (is_refused_by_closing_runtime(), state.lock_delay());
-        let is_cut_off = matches!((self.work, is_closing), (Work::CutOff(_), _) | (Work::Unknown, true));
-        // For `hold_at_least`, the leases may have to last longer than they do.
-        let must_extend = release.closed_until() > state.valid_until().map(|end| end + delay);
-        if !is_cut_off || must_extend {
-            rescues.start(ended, release);
-            // A closing runtime drops its waiters one by one, and must not wait for each.
-            if !(is_closing && self.work == Work::NotBegun) {
+
+        let delay = state.lock_delay();
+        let facts = EndOfRuntime {
+            work: self.work,
+            was_closing: is_refused_by_closing_runtime(),
+            has_lock_delay: !delay.is_zero(),
+            must_extend: release.closed_until() > state.valid_until().map(|end| end + delay),
+        };
+
+        let rescues = Arc::clone(&state.engine.rescues);
+        let ended = self.scope.runtime;
+        match facts.decide() {
+            Rescue::NowAndWait => {
+                rescues.start(ended, release);
                 self.scope.wait_on_drop();
             }
-        } else if delay.is_zero() {
-            // SAFETY RULE (protocol §8): threads of the work may run until the process exits.
-            at_exit(state.expiry().as_duration(), move || rescues.start(ended, release));
+            Rescue::Now => rescues.start(ended, release),
+            Rescue::AtExit => at_exit(state.expiry().as_duration(), move || rescues.start(ended, release)),
+            Rescue::Never => {}
         }
     }
 }
 
 /// Long enough for `main` to return after a `select!`, or after it has dropped a `JoinSet`.
 const CUT_OFF_GRACE: Duration = Duration::from_millis(20);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::default() + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn a_guard_ends_as_the_table_says() {
+        use LeaseEnd::{DelayUntil, Expire, HoldUntil, Release};
+
+        let dropped = EndOfGuard {
+            now: at(1_000),
+            is_lost: false,
+            has_work_ended: false,
+            cut_off: None,
+            lock_delay: Duration::ZERO,
+            hold_until: None,
+        };
+        let cut_off = EndOfGuard { cut_off: Some(at(990)), ..dropped };
+        let lock_delay = Duration::from_secs(2);
+        let delayed = EndOfGuard { lock_delay, ..cut_off };
+        let just_cut_off = Work::CutOff(at(990));
+
+        for (facts, expected) in [
+            (dropped, (Release, Work::Unknown)),
+            (EndOfGuard { lock_delay, ..dropped }, (Release, Work::Unknown)),
+            (EndOfGuard { has_work_ended: true, ..delayed }, (Release, Work::Ended)),
+            (cut_off, (Release, just_cut_off)),
+            (EndOfGuard { now: at(1_010), ..cut_off }, (Release, Work::Unknown)),
+            (delayed, (DelayUntil(at(2_990)), just_cut_off)),
+            (EndOfGuard { now: at(2_990), ..delayed }, (Release, Work::Unknown)),
+            (EndOfGuard { hold_until: Some(at(1_000)), ..dropped }, (Release, Work::Unknown)),
+            (EndOfGuard { hold_until: Some(at(5_000)), ..dropped }, (HoldUntil(at(5_000)), Work::Unknown)),
+            (EndOfGuard { hold_until: Some(at(5_000)), ..delayed }, (HoldUntil(at(5_000)), just_cut_off)),
+            (EndOfGuard { hold_until: Some(at(2_000)), ..delayed }, (DelayUntil(at(2_990)), just_cut_off)),
+            (EndOfGuard { is_lost: true, hold_until: Some(at(5_000)), ..dropped }, (Release, Work::Unknown)),
+            (EndOfGuard { is_lost: true, has_work_ended: true, ..delayed }, (Expire, Work::Ended)),
+        ] {
+            assert_eq!(facts.decide(), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_that_its_runtime_drops_is_sent_as_the_table_says() {
+        use Rescue::{AtExit, Never, Now, NowAndWait};
+
+        // The columns: the guard was dropped before its runtime closed, or by the closing runtime.
+        for (work, has_lock_delay, must_extend, expected) in [
+            (Work::NotBegun, false, false, [NowAndWait, Now]),
+            (Work::Ended, false, false, [NowAndWait, NowAndWait]),
+            (Work::Unknown, false, false, [NowAndWait, AtExit]),
+            (Work::CutOff(at(0)), false, false, [AtExit, AtExit]),
+            (Work::CutOff(at(0)), false, true, [NowAndWait, NowAndWait]),
+            (Work::CutOff(at(0)), true, false, [Never, Never]),
+        ] {
+            let decide =
+                |was_closing| EndOfRuntime { work, was_closing, has_lock_delay, must_extend }.decide();
+
+            assert_eq!([false, true].map(decide), expected, "{work:?}");
+        }
+    }
+}

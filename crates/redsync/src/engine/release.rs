@@ -181,16 +181,10 @@ impl TokenState {
         });
     }
 
-    /// Ends the guard, and returns a [`MinimumHold`] if `hold_at_least` has not passed yet, or if the lock
-    /// must stay `closed_until` a later time. Otherwise, or if the client does not hold the lock, the caller
-    /// must release in the usual way.
-    pub(crate) fn begin_minimum_hold(self: &Arc<Self>, closed_until: Option<Instant>) -> Option<MinimumHold> {
-        let least = self.config.options().hold_at_least;
-        let until = least.map(|least| self.held_since() + least).max(closed_until)?;
+    /// Ends the guard of a lock that must stay closed `until` a later time. Returns `None` if the client does
+    /// not hold the lock. The caller must then release it in the usual way.
+    pub(crate) fn begin_minimum_hold(self: &Arc<Self>, until: Instant) -> Option<MinimumHold> {
         let now = self.engine.clock.now();
-        if until <= now {
-            return None;
-        }
         let (voters, may_be_overtaken) = {
             let leases = &mut self.lock().leases;
             if leases.standing(now) != Standing::Held {

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::engine::caller::Caller;
-use crate::engine::ending::Work;
+use crate::engine::ending::{LeaseEnd, Work};
 use crate::engine::release::MinimumHold;
 use crate::engine::renew::ThreadAtWork;
 use crate::engine::state::TokenState;
@@ -26,7 +26,6 @@ use crate::lock::fenced::MaybeFence;
 use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, at_risk, unless_lost};
 use crate::lock::release_request::{ReleaseRequest, release_requested};
-use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 
 /// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until it is
@@ -51,28 +50,38 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 #[must_use = "a guard that is dropped releases its lock"]
 pub struct Guard<F = ()> {
     pub(crate) state: Arc<TokenState>,
-    releases_on_drop: bool,
-    /// True from the event for the acquisition until the event for the release.
-    logs_release: bool,
-    /// True if no work can run when this is dropped: it is being unlocked, or the work's own thread has it.
-    has_work_ended: bool,
+    on_drop: OnDrop,
     /// When the caller's `lock` call began. This can be earlier than the token, because a waiter draws a new
     /// one for each attempt.
     pub(crate) requested_at: Instant,
     fence: F,
 }
 
+/// What the drop of a guard does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnDrop {
+    /// It releases the leases without an event, because the caller does not have the lock yet, or any more.
+    Undo,
+    /// It ends the caller's lock.
+    End,
+    /// The same, and no work can run by then: the guard is being unlocked, or the work's own thread has it.
+    EndAfterWork,
+    /// The lock has ended already, or belongs to someone else now.
+    Nothing,
+}
+
+impl OnDrop {
+    fn work_has_ended(&mut self) {
+        if *self == Self::End {
+            *self = Self::EndAfterWork;
+        }
+    }
+}
+
 impl Guard {
     pub(crate) fn new(state: Arc<TokenState>) -> Self {
         let requested_at = state.drawn;
-        Self {
-            state,
-            releases_on_drop: true,
-            logs_release: false,
-            has_work_ended: false,
-            requested_at,
-            fence: (),
-        }
+        Self { state, on_drop: OnDrop::Undo, requested_at, fence: () }
     }
 
     /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if that is
@@ -82,7 +91,7 @@ impl Guard {
         let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
         // Boxed, to keep the future small for callers that get the lock.
         Box::pin(self.state.undo(end)).await;
-        self.releases_on_drop = false;
+        self.on_drop = OnDrop::Nothing;
     }
 
     /// The same guard with the fence that the nodes agreed on, if `F` has one.
@@ -100,20 +109,13 @@ impl<F> Guard<F> {
     /// Replaces the guard's fence and its type.
     pub(crate) fn with_fence<G>(mut self, fence: G) -> Guard<G> {
         // Dropping `self` here must not release.
-        let releases_on_drop = std::mem::take(&mut self.releases_on_drop);
-        Guard {
-            state: Arc::clone(&self.state),
-            releases_on_drop,
-            logs_release: self.logs_release,
-            has_work_ended: self.has_work_ended,
-            requested_at: self.requested_at,
-            fence,
-        }
+        let on_drop = std::mem::replace(&mut self.on_drop, OnDrop::Nothing);
+        Guard { state: Arc::clone(&self.state), on_drop, requested_at: self.requested_at, fence }
     }
 
     /// Call this when the guard goes to the caller. Its release is then logged as an event.
     pub(crate) fn announced(mut self) -> Self {
-        self.logs_release = true;
+        self.on_drop = OnDrop::End;
         self
     }
 }
@@ -184,7 +186,7 @@ impl<F> Guard<F> {
     /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is
     /// then not reported as waiting for itself.
     pub(crate) fn move_to_thread(&mut self) -> ThreadAtWork {
-        self.has_work_ended = true;
+        self.on_drop.work_has_ended();
         self.state.belongs_to(Caller::NONE);
         ThreadAtWork::under(self.state())
     }
@@ -209,38 +211,41 @@ impl<F> Guard<F> {
     ///
     /// May be dropped at any point. The release goes on in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
-        self.has_work_ended = true;
+        self.on_drop.work_has_ended();
         self.state.reconnect().await;
-        if self.state.config.options().hold_at_least.is_some() {
+
+        let (end, _, is_lost) = self.state.plan_end(true);
+        if let LeaseEnd::HoldUntil(until) = end {
             self.state.engine.begin_call()?;
-            if let Some(hold) = self.state.begin_minimum_hold(None) {
+            if let Some(hold) = self.state.begin_minimum_hold(until) {
                 // Boxed to keep this future small, because few locks have a minimum hold.
                 return Box::pin(self.hold_to_minimum(hold)).await;
             }
         }
-        let result = match self.state.standing() {
-            // Dropping this guard releases the remaining leases, unless the lock has a lock delay.
-            Standing::Lost => {
-                let lost = self.state.lost();
-                self.releases_on_drop = !self.state.leave_to_lock_delay();
-                Err(Error::Lost(lost))
-            }
-            Standing::Held | Standing::Released => {
-                let span = tracing::debug_span!("unlock", lock = %events::Shown(self.name()));
-                let result = self.state.release().instrument(span).await;
-                // Outside a runtime, no request was sent. The drop then releases in the background.
-                self.releases_on_drop = matches!(result, Err(Error::Runtime { .. }));
-                result
-            }
+
+        let result = if is_lost {
+            Err(Error::Lost(self.state.lost()))
+        } else {
+            let span = tracing::debug_span!("unlock", lock = %events::Shown(self.name()));
+            self.state.release().instrument(span).await
         };
-        self.logs_release = false;
+        self.on_drop = match &result {
+            _ if end == LeaseEnd::Expire => {
+                self.state.hand_on();
+                OnDrop::Nothing
+            }
+            // No request was sent, so the drop releases what is left in the background.
+            Err(Error::Lost(_) | Error::Runtime { .. }) => OnDrop::Undo,
+            _ => OnDrop::Nothing,
+        };
+
         self.state.report_release(&result);
         result
     }
 
     /// Makes the nodes keep the lock closed for the rest of `hold_at_least`, and waits for their replies.
     async fn hold_to_minimum(mut self, hold: MinimumHold) -> Result<(), Error> {
-        (self.releases_on_drop, self.logs_release) = (false, false);
+        self.on_drop = OnDrop::Nothing;
         let (sender, outcome) = oneshot::channel();
         let state = self.state();
         hold.run(Work::Ended, move |closed| {
@@ -445,7 +450,7 @@ impl<F> Guard<F> {
     /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or
     /// release the lock by this lease. Otherwise the lock expires.
     pub fn into_lease(mut self) -> Lease {
-        self.releases_on_drop = false;
+        self.on_drop = OnDrop::Nothing;
         self.state.hand_on();
         events::handed_on(self.name());
         self.lease()
@@ -467,10 +472,11 @@ impl From<Guard<Fence>> for Guard {
 
 impl<F> Drop for Guard<F> {
     fn drop(&mut self) {
-        match (self.releases_on_drop, self.logs_release) {
-            (true, true) => self.state.abandon_guard(self.has_work_ended),
-            (true, false) => self.state.abandon(),
-            (false, _) => {}
+        match self.on_drop {
+            OnDrop::Undo => self.state.abandon(),
+            OnDrop::End => self.state.abandon_guard(false),
+            OnDrop::EndAfterWork => self.state.abandon_guard(true),
+            OnDrop::Nothing => {}
         }
     }
 }
