@@ -87,6 +87,22 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
 }
 
 #[test]
+fn quiet_reports_a_skip_on_a_guess_once_for_each_run() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let by_schedule = || once(&machine, "-q --at-most-once --unknown skip", "true");
+    let by_period =
+        || machine.redsync("once -q --at-most-once --unknown skip --every 24000h pay true".split(' '));
+
+    let calls = [by_schedule(), by_period(), by_schedule(), by_period()];
+    let without_quiet = once(&machine, "--at-most-once --unknown skip", "true");
+
+    let reports = calls.each_ref().map(|call| call.stderr.contains("is skipped"));
+    assert_eq!(reports, [true, true, false, false], "{calls:?}");
+    assert!(without_quiet.stderr.contains("is skipped"), "{without_quiet}");
+}
+
+#[test]
 fn a_program_that_cannot_start_does_not_use_up_the_run_of_at_most_once() {
     for when in [["--schedule", RARELY], ["--every", "24h"]] {
         let machine = Machine::new();

@@ -260,14 +260,25 @@ async fn skipped(job: &Once, fleet: &Fleet, args: &OnceArgs, report: &Report) ->
     let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
     holder::add_to(&mut facts, holder);
 
-    // An edited schedule looks the same as two jobs with one name. So -q warns once for each skipped time.
-    let is_suspicious = last.as_ref().is_some_and(|last| last.has_other_schedule) && {
+    // A guess may be wrong, and an edited schedule looks the same as two jobs with one name. So -q reports
+    // these skips, but only once for each skipped run.
+    let is_doubtful = is_guess || last.as_ref().is_some_and(|last| last.has_other_schedule);
+    let is_news = is_doubtful && {
         let subject = format!("{} {}{name} {:?}", fleet.location(), fleet.prefix, args.schedule);
-        risks::is_new("skipped", &subject, &format!("{:?}", job.time_of_call()), report)
+        let skip = format!("{is_guess} {:?}", number_of_run(job, args));
+        risks::is_new("skipped", &subject, &skip, report)
     };
-    Report { quiet: report.quiet && !is_guess && !is_suspicious, ..*report }
-        .note_with("skipped", &message, facts);
+    Report { quiet: report.quiet && !is_news, ..*report }.note_with("skipped", &message, facts);
+
     Ok(args.skipped.map_or(Exit::Success, Exit::Conflict))
+}
+
+/// Identifies the run that this call is for: by its scheduled time, or by the count of periods since 1970.
+fn number_of_run(job: &Once, args: &OnceArgs) -> Option<u64> {
+    match args.every {
+        Some(period) => (now_in_millis() / 1000).checked_div(period.as_secs()),
+        None => job.time_of_call().map(|time| time.as_secs()),
+    }
 }
 
 const SCHEDULED: &str = "REDSYNC_SCHEDULED";
