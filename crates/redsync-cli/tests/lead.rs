@@ -176,3 +176,14 @@ fn leader_watch_prints_a_line_for_each_change() {
     drop(leader);
     wait_until("no candidate leads", SOON, || watching.stdout().ends_with("web-1\n\n"));
 }
+
+#[test]
+fn quiet_reports_the_end_of_a_command_only_if_it_has_failed() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+
+    let running = lead(&machine, "-q", "[ -e ran ] && exit 3; touch ran");
+
+    wait_until("it reports the failure", SOON, || running.stderr().contains("(exit status: 3)"));
+    assert!(!running.stderr().contains("(exit status: 0)"), "{}", running.stderr());
+}

@@ -80,7 +80,12 @@ pub(crate) async fn lead(
                     run.name,
                     in_words(pause)
                 );
-                report.warning("ended", &message);
+                if status.success() {
+                    report.note("ended", &message);
+                } else {
+                    report.warning("ended", &message);
+                }
+
                 wait(pause, signals).await?;
             }
         }
