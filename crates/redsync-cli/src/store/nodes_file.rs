@@ -177,10 +177,12 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
     let meant = bare(word).trim_start_matches('-').replace('-', "_").to_ascii_uppercase();
     let is_meant = |name: &&str| *name == meant || name.strip_prefix("REDSYNC_") == Some(&meant);
     let Some(name) = settings::NAMES.into_iter().find(is_meant) else {
-        return match meant.starts_with("REDSYNC_") && meant != node_list::NODES && rest.starts_with('=') {
-            true => Err(format!("it is no setting of this file; use {}", settings::NAMES.join(", "))),
-            false => Ok(None),
-        };
+        // A connection string may begin with a host such as `redsync-prod`, but has a comma before its `=`.
+        let is_variable = meant.starts_with("REDSYNC_") && !meant.contains(',') && rest.starts_with('=');
+        if is_variable && meant != node_list::NODES {
+            return Err(format!("it is no setting of this file; use {}", settings::NAMES.join(", ")));
+        }
+        return Ok(None);
     };
     let Some(value) = rest.trim_start().strip_prefix('=').filter(|_| word == name).map(str::trim) else {
         return Err(format!("it is neither a URL nor a setting; write {name}=VALUE"));
@@ -219,6 +221,16 @@ mod tests {
             ["redis://ann:@h", "redis://ann@h:1?password_file=/p", "redis://h:1?user=a@b", "unix:///a:b@c"]
         {
             assert!(!has_password(url), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_host_may_begin_like_a_setting() {
+        for line in ["redsync-prod.example:6380,password=p", "REDSYNC_1:6379,ssl=True,password=p"] {
+            assert_eq!(setting_in(line), Ok(None), "{line}");
+        }
+        for line in ["REDSYNC_PERFIX=a,b", "redsync-perfix=a"] {
+            assert!(setting_in(line).is_err(), "{line}");
         }
     }
 
