@@ -21,6 +21,9 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             open.pop();
             text = rest;
         } else if let Some(quote) = text.chars().next().filter(|c| is_quote(*c)) {
+            if open.len() == MAX_OPEN_QUOTES {
+                return Err("it has too many quotes; put each URL into one pair at most");
+            }
             open.push(quote);
             text = &text[quote.len_utf8()..];
         } else if let Some(rest) = after_name(text).filter(|_| addresses.is_empty()) {
@@ -35,8 +38,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
                 Err("a quote in it has no end: it may be cut off")
             };
         } else {
-            let end = text.char_indices().find(|&(at, c)| is_separator(c) && begins_anew(text, at));
-            let end = end.map_or(text.len(), |(at, _)| at);
+            let end = end_of_address(text);
             let mut address = text[..end].trim_end_matches(is_separator);
             // The last closing quote belongs to the first opening one.
             for first in 0..open.len() {
@@ -69,21 +71,42 @@ pub(crate) fn one(text: &str) -> Result<&str, &'static str> {
     }
 }
 
-/// True if an address ends before the separator at `at`.
-fn begins_anew(text: &str, at: usize) -> bool {
-    let (address, rest) = text.split_at(at);
-    let next = rest.trim_start_matches(|c| is_separator(c) || is_quote(c));
-    // After the options of a connection string, the next one begins with a host.
-    let is_host =
-        || !next.is_empty() && !next.split(is_separator).next().is_some_and(|word| word.contains('='));
-    // The name of a file may have a `#`, and so may a password before its `@`.
-    let is_remark = has_scheme(address)
-        && !is_local(address)
-        && next.starts_with("# ")
-        && !next.lines().next().is_some_and(|line| line.contains('@'));
-    let begins_comment =
-        is_remark || next.starts_with('#') && rest[..rest.len() - next.len()].contains(LINE_ENDS);
-    has_scheme(next) || begins_comment || !has_scheme(address) && address.contains('=') && is_host()
+/// Returns where the address at the beginning of `text` ends.
+///
+/// Each gap, a run of separators and quotes, is tested once, so that the time is linear.
+fn end_of_address(text: &str) -> usize {
+    let is_url = has_scheme(text);
+    // The name of a file may have a `#`.
+    let may_have_remark = is_url && !is_local(text);
+    let mut has_options = false;
+    // The text before this position has an `@` later in its line.
+    let mut login_end = 0;
+    let mut word_start = 0;
+
+    while let Some(length) = text[word_start..].find(is_separator) {
+        let gap_start = word_start + length;
+        has_options |= text[word_start..gap_start].contains('=');
+        let next = text[gap_start..].trim_start_matches(|c| is_separator(c) || is_quote(c));
+        word_start = text.len() - next.len();
+
+        let begins_comment = next.starts_with('#') && text[gap_start..word_start].contains(LINE_ENDS);
+        // After the options of a connection string, the next one begins with a host.
+        let word = next.split(is_separator).next().unwrap_or_default();
+        let begins_host = !is_url && has_options && !word.is_empty() && !word.contains('=');
+        if has_scheme(next) || begins_comment || begins_host {
+            return gap_start;
+        }
+
+        // A password before its `@` may have a `#` too.
+        if may_have_remark && next.starts_with("# ") && word_start >= login_end {
+            match next.find(['@', '\n']).filter(|at| next[*at..].starts_with('@')) {
+                Some(at) => login_end = word_start + at,
+                None => return gap_start,
+            }
+        }
+    }
+
+    text.len()
 }
 
 /// True for the URL of a file or of a store in memory.
@@ -115,6 +138,9 @@ pub(crate) fn is_quote(c: char) -> bool {
     QUOTES.iter().any(|kind| kind.contains(c))
 }
 
+/// Bounds the search for an address's closing quotes, which is quadratic in their number.
+const MAX_OPEN_QUOTES: usize = 32;
+
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 fn is_separator(c: char) -> bool {
@@ -124,10 +150,11 @@ fn is_separator(c: char) -> bool {
 /// RFC 3986, 3.1: a letter, then letters, digits, `+`, `-` and `.`.
 fn has_scheme(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    match text.split_once(':') {
-        Some((scheme, rest)) => {
+    let (scheme, rest) = text.split_at(text.find(|c| !is_part(c)).unwrap_or(text.len()));
+
+    match rest.strip_prefix(':') {
+        Some(rest) => {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.chars().all(is_part)
                 && (rest.starts_with("//")
                     || scheme.eq_ignore_ascii_case("memory")
                     || scheme.eq_ignore_ascii_case("unix") && rest.starts_with('/'))
@@ -208,6 +235,15 @@ mod tests {
         // An env file keeps the first line only, so two of three nodes are missing.
         for text in ["\"redis://a,", "'redis://a,redis://b", "\""] {
             assert!(split(text).is_err(), "{text:?}");
+        }
+    }
+
+    /// In quadratic time, these would take hours.
+    #[test]
+    fn a_long_text_is_split_in_linear_time() {
+        for filler in [" ", " '", " a", ",# "] {
+            let url = format!("redis://:{}p@host", filler.repeat(500_000));
+            assert_eq!(split(&url).map(|addresses| addresses.len()), Ok(1), "{filler:?}");
         }
     }
 
