@@ -19,7 +19,7 @@ use crate::process::reaper::Reaper;
 use crate::process::signals::{self, OnReload, Signals};
 use crate::process::watchdog;
 use crate::report::{Failure, Report};
-use crate::store::nodes::{self, Fleet, Nodes};
+use crate::store::nodes::{self, Fleet, Nodes, Source};
 use crate::store::settings::Settings;
 use crate::store::{last_store, password_files};
 use crate::text::names;
@@ -151,6 +151,10 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
 async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
     names::warn_of_unusual(&command.names(), report);
     let nodes = nodes::nodes(global)?;
+    if let Nodes::Urls(_, Source::File(file)) = &nodes {
+        file.warn_of_suspect_lines(report);
+    }
+
     let settings = Settings::of(global, &nodes, report)?;
     let is_lead = matches!(command, Command::Lead(_));
     if let (Nodes::Urls(urls, _), Some(args)) = (&nodes, command.acquire())

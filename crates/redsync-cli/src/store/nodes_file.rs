@@ -7,16 +7,17 @@ use std::env;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 
 use redsync::node::redacted;
 use redsync::redis::{Finding, Severity};
 
 use redsync_proto::words::decoded;
 
-use crate::report::Failure;
+use crate::report::{Failure, Report};
 use crate::store::node_list::{self, is_quote};
 use crate::store::origin::Origin;
+use crate::store::risks::{self, Warning};
 use crate::store::settings::{self, Settings};
 use crate::text::lease_text::bare;
 use crate::text::names::for_shell;
@@ -27,15 +28,39 @@ pub(crate) struct NodesFile {
     pub(crate) path: PathBuf,
     /// Empty until [`read`](Self::read).
     pub(crate) settings: Settings,
+    /// Empty until [`read`](Self::read).
+    suspect_lines: Vec<SuspectLine>,
 }
 
-/// The addresses of a file, each with the number of its line, and its settings.
-type Contents = (Vec<(usize, String)>, Settings);
+#[derive(Default)]
+struct Contents {
+    /// Each with the number of its line.
+    addresses: Vec<(usize, String)>,
+    settings: Settings,
+    suspect_lines: Vec<SuspectLine>,
+}
+
+/// A line that probably does not mean what its author intended. It still counts as written, because other
+/// machines may have the same line.
+struct SuspectLine {
+    number: usize,
+    text: String,
+    mistake: Mistake,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mistake {
+    Variable,
+    SecondSetting,
+    AppendedUrl,
+    SemicolonInValue,
+    SemicolonBeforeNode,
+}
 
 impl NodesFile {
     /// Returns the file that redsync has to read if nothing else names the nodes.
     pub(crate) fn find() -> Option<Self> {
-        let at = |path: PathBuf| Self { path, settings: Settings::default() };
+        let at = |path: PathBuf| Self { path, settings: Settings::default(), suspect_lines: Vec::new() };
         match env::var_os(VARIABLE) {
             Some(path) => {
                 // The name of a file may end in a blank or a quote.
@@ -57,15 +82,16 @@ impl NodesFile {
 
     /// Reads the settings, and returns the addresses, at least one. An error quotes nothing from the file.
     pub(crate) fn read(&mut self) -> Result<Vec<String>, Failure> {
-        let (addresses, settings) = self.contents()?;
+        let Contents { addresses, settings, suspect_lines } = self.contents()?;
         self.settings = settings;
+        self.suspect_lines = suspect_lines;
         Ok(addresses.into_iter().map(|(_, address)| address).collect())
     }
 
     /// The number of the first line with an address that `is_wanted`.
     pub(crate) fn first_line_with(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
         // A second reading of a pipe would wait for its writer.
-        let (addresses, _) = self.path.is_file().then(|| self.contents().ok())??;
+        let Contents { addresses, .. } = self.path.is_file().then(|| self.contents().ok())??;
         addresses.into_iter().find(|(_, address)| is_wanted(address)).map(|(line, _)| line)
     }
 
@@ -89,6 +115,36 @@ impl NodesFile {
         parse(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
     }
 
+    /// Warns of each line that is probably misread.
+    pub(crate) fn warn_of_suspect_lines(&self, report: &Report) {
+        let warning = |line: &SuspectLine| Warning {
+            message: format!("{}; {}", self.describe(line), line.mistake.remedy()),
+            cause: line.text.clone(),
+        };
+        let warnings: Vec<Warning> = self.suspect_lines.iter().map(warning).collect();
+
+        let path = path::absolute(&self.path).unwrap_or_else(|_| self.path.clone());
+        risks::report_warnings(SUSPECT_LINE, &path.to_string_lossy(), &warnings, report);
+    }
+
+    /// Returns the same warnings for `doctor`.
+    pub(crate) fn findings_of_suspect_lines(&self) -> Vec<Finding> {
+        let finding = |line: &SuspectLine| {
+            Finding::new(Severity::Warning, SUSPECT_LINE, self.describe(line)).with_fix(line.mistake.remedy())
+        };
+        self.suspect_lines.iter().map(finding).collect()
+    }
+
+    /// Quotes nothing from the line, which may have a password.
+    fn describe(&self, line: &SuspectLine) -> String {
+        format!(
+            "{}: line {}: {}, so this machine may not exclude the others",
+            self.path.display(),
+            line.number,
+            line.mistake.effect()
+        )
+    }
+
     /// Returns a warning if all users can read this file, and one of its `urls` has a password.
     pub(crate) fn exposed_password(&self, urls: &[String]) -> Option<Finding> {
         let is_public = fs::metadata(&self.path).ok()?.mode() & 0o004 != 0;
@@ -102,6 +158,119 @@ impl NodesFile {
             .with_fix(format!("give it the group of the users that lock, and chmod 0640 {word}"))
         })
     }
+}
+
+impl Contents {
+    /// Adds the setting or the addresses in `line`, which has no comment.
+    fn add_line(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let mistake = if let Some(setting) = setting_in(line)? {
+            let merged = self.settings.clone().or(&setting);
+            if merged != setting.or(&self.settings) {
+                return Err("an earlier line has another value for this setting; keep one of them".to_owned());
+            }
+            self.settings = merged;
+            Mistake::in_setting(line)
+        } else {
+            let found = node_list::split(line)?;
+            self.addresses.extend(found.iter().map(|address| (number, (*address).to_owned())));
+            Mistake::in_nodes(line, &found)
+        };
+
+        if let Some(mistake) = mistake
+            && self.suspect_lines.len() < MAX_SUSPECT_LINES
+        {
+            self.suspect_lines.push(SuspectLine { number, text: line.to_owned(), mistake });
+        }
+        Ok(())
+    }
+}
+
+impl Mistake {
+    /// Checks a line that is a valid setting.
+    fn in_setting(line: &str) -> Option<Self> {
+        let value = line.split_once('=')?.1.trim();
+
+        // `"a" NAME="b"` is read as one quoted value.
+        let mut inner = value.chars();
+        if let (Some(first), Some(last)) = (inner.next(), inner.next_back())
+            && is_quote(first)
+        {
+            if inner.as_str().contains([first, last]) {
+                return Some(Self::SecondSetting);
+            }
+            if first == '\'' {
+                return None;
+            }
+        }
+
+        if value.contains(['$', '`']) {
+            Some(Self::Variable)
+        } else if has_setting(value) {
+            Some(Self::SecondSetting)
+        } else if value.contains("://") || has_password_parameter(value) {
+            Some(Self::AppendedUrl)
+        } else if value.contains(';') {
+            Some(Self::SemicolonInValue)
+        } else {
+            None
+        }
+    }
+
+    /// Checks a line with these `addresses`.
+    fn in_nodes(line: &str, addresses: &[&str]) -> Option<Self> {
+        let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        if line.starts_with(';') && !addresses.is_empty() {
+            return Some(Self::SemicolonBeforeNode);
+        }
+        if line.ends_with('\'') {
+            return None;
+        }
+
+        // A server's address with such a mistake fails by itself, but any text can be the name of a file.
+        addresses.iter().find_map(|address| {
+            let (scheme, path) = address.split_once("://")?;
+            if !scheme.eq_ignore_ascii_case("sqlite") {
+                None
+            } else if path.contains('$') {
+                Some(Self::Variable)
+            } else if has_setting(path) {
+                Some(Self::SecondSetting)
+            } else if path.contains("://") {
+                Some(Self::AppendedUrl)
+            } else if path.contains(';') {
+                Some(Self::SemicolonInValue)
+            } else {
+                None
+            }
+        })
+    }
+
+    const fn effect(self) -> &'static str {
+        match self {
+            Self::Variable => "a variable in it is not expanded",
+            Self::SecondSetting => "it seems to have a further setting, which counts as part of the value",
+            Self::AppendedUrl => "it seems to end in another node, which counts as part of the value",
+            Self::SemicolonInValue => "its semicolon counts as part of the value",
+            Self::SemicolonBeforeNode => "a semicolon does not begin a comment",
+        }
+    }
+
+    const fn remedy(self) -> &'static str {
+        match self {
+            Self::Variable => "write the value itself, or put it into single quotes to keep it",
+            Self::SecondSetting | Self::AppendedUrl => {
+                "give each a line of its own, or put the value into single quotes to keep it"
+            }
+            Self::SemicolonInValue => {
+                "begin a comment with #, or put the value into single quotes to keep it"
+            }
+            Self::SemicolonBeforeNode => "begin a comment with #, or remove the semicolon to keep the node",
+        }
+    }
+}
+
+fn has_setting(text: &str) -> bool {
+    text.split_once("REDSYNC_").is_some_and(|(_, rest)| rest.contains('='))
 }
 
 /// True if `url` has a password before its `@`, or in a parameter. A lone word there may be a user.
@@ -133,7 +302,8 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
     }
     // A comment may be in any encoding.
     let text = decoded(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
-    let (mut addresses, mut settings) = (Vec::new(), Settings::default());
+
+    let mut contents = Contents::default();
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
         let before = marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
@@ -149,21 +319,14 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
         }
-        let at_line = |reason: &str| format!("line {number}: {reason}");
-        if let Some(setting) = setting_in(line).map_err(|reason| at_line(&reason))? {
-            if settings.clone().or(&setting) != setting.clone().or(&settings) {
-                return Err(at_line("an earlier line has another value for this setting; keep one of them"));
-            }
-            settings = settings.or(&setting);
-            continue;
-        }
-        let found = node_list::split(line).map_err(at_line)?;
-        addresses.extend(found.into_iter().map(|address| (number, address.to_owned())));
+
+        contents.add_line(number, line).map_err(|reason| format!("line {number}: {reason}"))?;
     }
-    if addresses.is_empty() {
+
+    if contents.addresses.is_empty() {
         return Err("it names no node; write one URL on each line, such as redis://HOST".to_owned());
     }
-    Ok((addresses, settings))
+    Ok(contents)
 }
 
 /// Returns the setting in a line such as `REDSYNC_PREFIX=prod:`, or `None` for any other line.
@@ -202,6 +365,12 @@ pub(crate) const VARIABLE: &str = "REDSYNC_NODES_FILE";
 
 const DEFAULT: &str = "/etc/redsync/nodes";
 
+/// The kind of the warning, and the code of the finding.
+const SUSPECT_LINE: &str = "suspect_line";
+
+/// Further suspect lines get no warning until these are corrected.
+const MAX_SUSPECT_LINES: usize = 20;
+
 const MAX_BYTES: u64 = 64 * 1024;
 
 #[cfg(test)]
@@ -231,6 +400,29 @@ mod tests {
         }
         for line in ["REDSYNC_PERFIX=a,b", "redsync-perfix=a"] {
             assert!(setting_in(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_line_is_suspect_unless_its_value_is_plain_or_in_single_quotes() {
+        for (line, expected) in [
+            ("REDSYNC_PREFIX=${STAGE}:", Some(Mistake::Variable)),
+            ("export REDSYNC_PREFIX=\"$STAGE:\"", Some(Mistake::Variable)),
+            ("sqlite:///srv/$STAGE/locks", Some(Mistake::Variable)),
+            ("REDSYNC_PREFIX='a:' REDSYNC_MAX_EXPIRY='30s'", Some(Mistake::SecondSetting)),
+            ("REDSYNC_PREFIX=a:REDSYNC_MAX_EXPIRY=30s", Some(Mistake::SecondSetting)),
+            ("REDSYNC_PREFIX=a:redis://b", Some(Mistake::AppendedUrl)),
+            ("REDSYNC_PREFIX=a:;old", Some(Mistake::SemicolonInValue)),
+            ("  ;redis://b", Some(Mistake::SemicolonBeforeNode)),
+            ("REDSYNC_PREFIX={locks}:", None),
+            ("REDSYNC_PREFIX='$a;b://'", None),
+            ("REDSYNC_PREFIX=\"ann's app:\" # costs $5; ok", None),
+            ("REDSYNC_PREFIX=", None),
+            ("redis://:pa$$@b; redis://c", None),
+            (";;;", None),
+        ] {
+            let contents = parse(format!("redis://a\n{line}\n").as_bytes()).unwrap();
+            assert_eq!(contents.suspect_lines.first().map(|line| line.mistake), expected, "{line}");
         }
     }
 

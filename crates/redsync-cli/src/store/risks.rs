@@ -26,6 +26,26 @@ pub(crate) fn report_known(kind: &str, subject: &str, risks: &[String], are_all:
     risks.iter().filter(is_new).for_each(|risk| report.warning(kind, risk));
 }
 
+/// A warning that does not quote its cause, because that may be secret.
+pub(crate) struct Warning {
+    pub(crate) message: String,
+    /// The text that the warning is about. It is never printed.
+    pub(crate) cause: String,
+}
+
+/// As [`report()`], but a warning also counts as new if its cause has changed.
+pub(crate) fn report_warnings(kind: &str, subject: &str, warnings: &[Warning], report: &Report) {
+    let risks: Vec<String> =
+        warnings.iter().map(|warning| format!("{} {}", warning.message, warning.cause)).collect();
+    let reported = if report.quiet { record(&format!("{kind} {subject}"), &risks, true) } else { None };
+
+    for (warning, risk) in warnings.iter().zip(&risks) {
+        if reported.as_ref().is_none_or(|reported| !reported.contains(&line_of(risk))) {
+            report.warning(kind, &warning.message);
+        }
+    }
+}
+
 /// True if a message about `risk`, the only one of its `kind` that `subject` has, is to be printed.
 pub(crate) fn is_new(kind: &str, subject: &str, risk: &str, report: &Report) -> bool {
     let reported =

@@ -57,8 +57,17 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
             exit = Exit::Failure;
         }
     }
+
+    // A suspect line may be intended, so it does not change the exit code.
+    let suspect_lines = match &named {
+        Nodes::Urls(_, Source::File(file)) => file.findings_of_suspect_lines(),
+        _ => Vec::new(),
+    };
+    let has_warnings = exit != Exit::Success || !suspect_lines.is_empty();
+    this_machine.extend(suspect_lines);
+
     nodes.sort_by_key(|node| Reverse(node.severity()));
-    if report.json || !report.quiet || exit != Exit::Success {
+    if report.json || !report.quiet || has_warnings {
         let heading =
             source.iter().map(|source| format!("nodes from {source}")).chain(settings.summary(&named));
         let heading: String = heading.map(|line| line + "\n").collect();
