@@ -26,8 +26,8 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             "password" => password = value,
             "user" => user = value,
             "defaultdatabase" => database = value,
-            "ssl" if value.eq_ignore_ascii_case("true") => has_tls = Some(true),
-            "ssl" if value.eq_ignore_ascii_case("false") => has_tls = Some(false),
+            "ssl" if value == "1" || value.eq_ignore_ascii_case("true") => has_tls = Some(true),
+            "ssl" if value == "0" || value.eq_ignore_ascii_case("false") => has_tls = Some(false),
             name if IGNORED_OPTIONS.contains(&name) => {}
             name => match Meaning::of(name) {
                 // A connection string has no percent-encoding in its login.
@@ -110,6 +110,8 @@ mod tests {
                 "h.example:1,username=a+b,password_file=/p,protocol=resp2,connectTimeout=5",
                 "redis://:@h.example:1?username=a%2Bb&password_file=/p&protocol=resp2",
             ),
+            ("h.example:1,password=p,ssl=1", "rediss://:p@h.example:1"),
+            ("h.example:6380,password=p,ssl=0", "redis://:p@h.example:6380"),
             ("localhost,password=p", "redis://:p@localhost:6379"),
             ("[::1],password=p,failover=on", "redis://:p@[::1]:6379?failover=on"),
         ] {

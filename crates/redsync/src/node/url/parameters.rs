@@ -87,6 +87,11 @@ impl Setting {
                     "must ask for the whole check of the certificate, or for none; remove it, or write tls=insecure",
                 )?
                 .to_string(),
+            (Self::Failover, _) => match switch(value) {
+                Some(true) => "on".to_owned(),
+                Some(false) => "off".to_owned(),
+                None => value.to_owned(),
+            },
             (Self::Tls | Self::NameCheck, _) => switch(value).ok_or(SWITCH)?.to_string(),
             (Self::PasswordFile | Self::SentinelPasswordFile | Self::Authorities | Self::Certificate | Self::Key, "") => {
                 return Err("must name a file");
