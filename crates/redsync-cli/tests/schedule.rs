@@ -147,3 +147,14 @@ fn a_job_whose_record_is_forced_is_due_again() {
 
     assert_eq!([once(&machine, "", "echo ran").stdout, by_period().stdout], ["ran\n"; 2]);
 }
+
+#[test]
+fn a_pipe_is_refused_as_the_time_zone() {
+    let machine = Machine::new();
+    let pipe = machine.fifo("zone");
+
+    let outcome = finish(machine.command(["once", "--schedule", RARELY, "job", "true"]).env("TZ", pipe));
+
+    assert_eq!(outcome.code, Some(64), "{outcome}");
+    assert!(outcome.stderr.contains("in TZ is not a regular file"), "{outcome}");
+}

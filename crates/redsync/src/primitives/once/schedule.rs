@@ -4,9 +4,9 @@
 //! and one that they repeat counts the first time. A schedule with `*` for its minute or hour follows the
 //! clocks.
 
-use std::env;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs};
 
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -131,6 +131,9 @@ fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
         (Some(name), _) => TimeZone::get(name)
             .or_else(|_| bundled(name))
             .map_err(|_| format!("its time zone {name:?} is unknown; {ADVICE}")),
+        (None, Some(name)) if is_special_file(name.to_string_lossy().trim_start_matches(':')) => {
+            Err(format!("{name:?} in TZ is not a regular file; {ADVICE}"))
+        }
         (None, Some(name)) => {
             let zone =
                 TimeZone::try_system().or_else(|_| bundled(name.to_string_lossy().trim_start_matches(':')));
@@ -138,6 +141,11 @@ fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
         }
         (None, None) => Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
     }
+}
+
+/// True for a pipe or a device. Reading one may never end.
+fn is_special_file(path: &str) -> bool {
+    fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir())
 }
 
 fn invalid(reason: String) -> InvalidOption {
