@@ -1,6 +1,7 @@
 //! Takes a lock for a subcommand. The library does the waiting. Beside it, this module inspects the lock once
 //! a second to show the progress, and cancels the wait on a signal.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::pending;
@@ -29,6 +30,7 @@ use crate::show::time::now_in_millis;
 use crate::show::withheld::Withheld;
 use crate::store::nodes::Fleet;
 use crate::store::origin::Origin;
+use crate::store::risks::{self, Warning};
 use crate::text::names;
 
 /// How long the client keeps the lock.
@@ -131,7 +133,7 @@ pub(crate) async fn acquire_slots(
         outcome => return outcome,
     };
     let holder = timeout(INSPECT_INTERVAL, plain_holder(fleet, name)).await.ok().flatten();
-    Err(match holder.filter(|holder| !wait.tokens.has(holder.token())) {
+    Err(match holder.filter(|holder| !wait.tokens.has(holder.token()) && !holder.seems_no_lock()) {
         Some(holder) => failure.with_message(format!(
             "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}; pass --slots everywhere, or use two names"
         )),
@@ -213,6 +215,8 @@ struct Waiting<'a> {
     /// How many slots the name has, if it is that of a semaphore.
     slots: Option<u32>,
     tokens: OwnTokens,
+    /// True once the wait has warned that a key seems to be no lock.
+    has_warned_of_key: Cell<bool>,
 }
 
 impl<'a> Waiting<'a> {
@@ -232,7 +236,15 @@ impl<'a> Waiting<'a> {
                 signals.or_signal(nesting::refuse_deadlock(fleet, name)).await?;
             }
         }
-        Ok(Self { fleet, names, args, policy, slots: None, tokens: OwnTokens::default() })
+        Ok(Self {
+            fleet,
+            names,
+            args,
+            policy,
+            slots: None,
+            tokens: OwnTokens::default(),
+            has_warned_of_key: Cell::new(false),
+        })
     }
 
     /// Returns how long the restart guard withholds the vote of a restarted node: as long as this lock may
@@ -328,12 +340,18 @@ impl<'a> Waiting<'a> {
     ) -> Result<T, Failure> {
         let began = Instant::now();
         let locked = async {
-            tokio::select! {
+            let outcome = tokio::select! {
                 biased;
-                locked = locking => locked.map_err(|error| refused(error, self, began)),
+                outcome = locking => outcome,
                 never = self.warn_of_foreign_key(report) => match never {},
                 never = self.show_progress(report) => match never {},
+            };
+
+            match &outcome {
+                Ok(_) => self.forget_foreign_keys(report),
+                Err(error) => self.warn_of_refusal_by_foreign_key(error, report),
             }
+            outcome.map_err(|error| refused(error, self, began))
         };
         signals.or_signal(locked).await
     }
@@ -364,12 +382,9 @@ impl<'a> Waiting<'a> {
                 .and_then(|inspection| inspection.holder())
                 .is_some_and(|holder| holder.seems_no_lock())
             {
-                let key = format!("{}{name}", self.fleet.prefix);
-                let message = format!(
-                    "waiting for lock {name:?}, but the key {key:?} seems to be no lock; if it is other data, \
-                     use another name or --prefix"
-                );
-                report.warning("no_lock", &message);
+                let message = format!("waiting for lock {name:?}, but {}", self.advice_on_foreign_key(name));
+                report.warning(NO_LOCK, &message);
+                self.has_warned_of_key.set(true);
                 break;
             }
             if self.names.len() == 1 {
@@ -378,6 +393,39 @@ impl<'a> Waiting<'a> {
             sleep(LOG_DELAY).await;
         }
         pending().await
+    }
+
+    /// Warns if `error` is due to a key that is probably no lock, unless the wait has said so.
+    fn warn_of_refusal_by_foreign_key(&self, error: &Error, report: &Report) {
+        let Error::Taken { name, nodes, .. } = error else { return };
+        if self.has_warned_of_key.get() {
+            return;
+        }
+        let value = nodes.iter().find_map(|node| match node {
+            NodeError::Taken { holder, .. } if holder.seems_no_lock() => Some(holder.token()),
+            _ => None,
+        });
+        let Some(value) = value else { return };
+
+        let name = name.as_str();
+        let warning = Warning { message: self.advice_on_foreign_key(name), cause: value.to_owned() };
+        risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
+    }
+
+    /// Lets `--quiet` warn again if other data returns to the keys that the client has just locked.
+    fn forget_foreign_keys(&self, report: &Report) {
+        for name in &self.names {
+            risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[], report);
+        }
+    }
+
+    fn subject_of_warning(&self, name: &str) -> String {
+        format!("{} {}{name}", self.fleet.origin(), self.fleet.prefix)
+    }
+
+    fn advice_on_foreign_key(&self, name: &str) -> String {
+        let key = format!("{}{name}", self.fleet.prefix);
+        format!("the key {key:?} seems to be no lock; if it is other data, use another name or --prefix")
     }
 
     /// Reports what the client waits for, until it is dropped.
@@ -527,6 +575,9 @@ const fn next_log_line(waited: Duration) -> Duration {
         Some(more) => Duration::from_secs(LOG_DELAY.as_secs() + (more / 60 + 1) * 60),
     }
 }
+
+/// The kind of the warning about a key that is probably no lock.
+const NO_LOCK: &str = "no_lock";
 
 /// How many tokens a call remembers. It draws at most a few new ones each second.
 const MAX_TOKENS: usize = 1_000;

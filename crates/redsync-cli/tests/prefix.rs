@@ -45,3 +45,30 @@ fn a_waiter_behind_other_data_says_so() {
     assert_eq!(outcome.code, Some(75), "{outcome}");
     assert!(outcome.stderr.contains("the key \"p:orders\" seems to be no lock"), "{outcome}");
 }
+
+#[test]
+fn a_try_on_other_data_says_so_and_does_not_show_it() {
+    let server = RedisServer::start();
+    server.command(&["SET", "orders", "ann@secret.example"]);
+
+    let outcome = Machine::with_nodes([&server]).run_sh("--json --try orders", "true");
+
+    assert_eq!(outcome.code, Some(75), "{outcome}");
+    assert!(outcome.stderr.contains(r#""warning":"no_lock""#), "{outcome}");
+    assert!(!outcome.stderr.contains("secret"), "{outcome}");
+    let error: serde_json::Value = serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
+    assert_eq!(error["nodes"][0]["error"], "taken", "{outcome}");
+}
+
+#[test]
+fn quiet_warns_of_other_data_once_and_again_when_it_changes() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+
+    let warnings = ["one", "one", "two"].map(|value| {
+        server.command(&["SET", "orders", value]);
+        machine.run_sh("-q --try orders", "true").stderr.contains("seems to be no lock")
+    });
+
+    assert_eq!(warnings, [true, false, true]);
+}

@@ -202,12 +202,19 @@ fn redsync_escapes_and_shortens_foreign_values() {
     let hostile = format!("x@\u{1b}[31mred\u{7}\nsecond{}", "y".repeat(100_000));
     server.command(&["SET", "job", &hostile]);
     let machine = Machine::with_nodes([&server]);
-    for outcome in [machine.redsync(["status", "job"]), machine.run_sh("--try job", "true")] {
+    let status = machine.redsync(["status", "job"]);
+    let refusal = machine.run_sh("--try job", "true");
+
+    for outcome in [&status, &refusal] {
         let said = outcome.stdout.clone() + &outcome.stderr;
         let is_control = |letter: char| letter.is_control() && letter != '\n';
         assert!(!said.contains(is_control) && said.len() < 2_000, "{}", &said[..said.len().min(3_000)]);
-        assert!(said.contains(r"\u{1b}[31mred\u{7}\nsecondyyy"), "{outcome}");
     }
+    assert!(status.stdout.contains(r"\u{1b}[31mred\u{7}\nsecondyyy"), "{status}");
+    assert!(
+        refusal.stderr.contains("seems to be no lock") && !refusal.stderr.contains("31mred"),
+        "{refusal}"
+    );
 }
 
 #[test]

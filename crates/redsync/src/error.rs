@@ -330,10 +330,12 @@ impl fmt::Display for Error {
                 (Operation::Lock, _) if nodes.is_empty() => {
                     write!(f, "the wait for lock {name:?} ended before the nodes had granted it")
                 }
-                (Operation::Lock, Some(holder)) => write!(f, "lock {name:?} is held by {holder}"),
+                (Operation::Lock, Some(holder)) => {
+                    write!(f, "lock {name:?} is held by {}", HolderName(holder))
+                }
                 (Operation::Lock, None) => write!(f, "lock {name:?} is taken{}", Nodes(nodes)),
                 (_, Some(holder)) => {
-                    write!(f, "cannot {operation} lock {name:?}: it is now held by {holder}")
+                    write!(f, "cannot {operation} lock {name:?}: it is now held by {}", HolderName(holder))
                 }
                 (_, None) => {
                     write!(f, "cannot {operation} lock {name:?}: another client holds it{}", Nodes(nodes))
@@ -427,6 +429,19 @@ fn only_holder(nodes: &[NodeError]) -> Option<&Holder> {
     holders.all(|other| other.is_some_and(|other| other.token() == first.token())).then_some(first)
 }
 
+/// Displays a holder, but not a value that may be the application's data.
+struct HolderName<'a>(&'a Holder);
+
+impl fmt::Display for HolderName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.seems_no_lock() && !self.0.has_redsync_token() {
+            f.write_str("a value that seems to be no lock")
+        } else {
+            fmt::Display::fmt(self.0, f)
+        }
+    }
+}
+
 /// Displays the nodes' errors after a colon, with nodes of the same cause in one group. Empty without errors.
 struct Nodes<'a>(&'a [NodeError]);
 
@@ -472,7 +487,7 @@ impl NodeError {
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Taken { node, holder } => write!(f, "{node} is held by {holder}"),
+            Self::Taken { node, holder } => write!(f, "{node} is held by {}", HolderName(holder)),
             Self::NotHeld { node } => write!(f, "{node} has no such lease"),
             Self::Withheld { node, wait: Some(wait) } => write!(
                 f,
@@ -586,6 +601,7 @@ mod tests {
     use std::io;
 
     use super::*;
+    use crate::node::TimeLeft;
 
     #[test]
     fn a_message_names_node_and_cause_once_and_the_cause_is_kept_as_a_value() {
@@ -601,6 +617,25 @@ mod tests {
         assert!(error.source().is_none());
         let cause = error.nodes()[0].source().and_then(|cause| cause.downcast_ref::<io::Error>());
         assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::ConnectionRefused));
+    }
+
+    #[test]
+    fn a_message_names_a_holder_but_quotes_no_data() {
+        const DATA: &str = "a value that seems to be no lock";
+        let hour = TimeLeft::For(Duration::from_secs(3600));
+
+        for (value, time_left, shown) in [
+            ("secret", TimeLeft::Forever, DATA),
+            ("ann@example.com", TimeLeft::Forever, DATA),
+            ("ann.miller@example.com", hour, DATA),
+            (r#"{"mail":"ann@example.com"}"#, TimeLeft::Unknown, DATA),
+            ("5f1c@web-2:311", TimeLeft::Forever, "web-2:311"),
+            ("job-7@web-2 nightly backup", hour, "web-2"),
+            ("0123456789abcdef", hour, "token 0123456789abcdef"),
+        ] {
+            let error = NodeError::Taken { node: "a".into(), holder: Holder::new(value, time_left) };
+            assert_eq!(error.to_string(), format!("a is held by {shown}"), "{value}");
+        }
     }
 
     #[test]

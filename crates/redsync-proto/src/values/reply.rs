@@ -111,19 +111,47 @@ impl Holder {
     ///
     /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its value has
     /// characters that such texts lack, or if its value is too short to be random and lasts for more than a
-    /// minute.
+    /// minute. An e-mail address in the value does not count as an owner's label.
     pub fn seems_no_lock(&self) -> bool {
-        if self.owner().is_some() || self.token == crate::Token::READERS {
+        if self.token == crate::Token::READERS {
             return false;
         }
-        let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
-        let is_token = self.token.len() <= crate::Token::MAX_BYTES && self.token.bytes().all(is_of_token);
-        match self.time_left {
-            TimeLeft::Forever => true,
-            TimeLeft::For(left) => !is_token || self.token.len() < 16 && left > Duration::from_secs(60),
-            TimeLeft::Unknown => !is_token,
+        let lasts_long = match self.time_left {
+            TimeLeft::Forever => return true,
+            TimeLeft::For(left) => left > Duration::from_secs(60),
+            TimeLeft::Unknown => false,
+        };
+        if self.has_redsync_token() {
+            return false;
         }
+
+        // A label and a payload may have any characters, so only the text before them is tested.
+        let (random, may_be_short) = match (self.token.split_once('@'), self.owner()) {
+            (Some((random, _)), Some(owner)) => (random, !is_domain(owner)),
+            _ => (self.token.as_str(), false),
+        };
+        let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
+        let is_token = self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_of_token);
+
+        !is_token || (lasts_long && random.len() < 16 && !may_be_short)
     }
+
+    /// True if the token has redsync's form: hexadecimal digits and a label. Fewer digits than redsync draws
+    /// count only before a label of the form `HOST:PID`.
+    #[doc(hidden)]
+    pub fn has_redsync_token(&self) -> bool {
+        let Some(owner) = self.owner() else { return false };
+        let random = self.token.split(['.', '@']).next().unwrap_or_default();
+
+        let is_hex = !random.is_empty() && random.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let names_process = owner.rsplit_once(':').is_some_and(|(_, pid)| pid.parse::<u32>().is_ok());
+        is_hex && (random.len() == 2 * crate::Token::RANDOM_BYTES || names_process)
+    }
+}
+
+/// True for a text such as `example.com`.
+fn is_domain(text: &str) -> bool {
+    text.rsplit_once('.').is_some_and(|(_, last)| last.bytes().all(|byte| byte.is_ascii_alphabetic()))
 }
 
 /// The owner's label, or the beginning of a token without one.
