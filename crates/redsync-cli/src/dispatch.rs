@@ -3,7 +3,8 @@
 
 use std::convert::Infallible;
 use std::fs::File;
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -49,7 +50,15 @@ pub(crate) fn main() -> ExitCode {
         {
             log::flush_unless_full(LOG_PATIENCE);
         }
-        _ => log::flush(),
+        // A signal has told redsync to end.
+        (_, Exit::Signal(_) | Exit::CtrlC) => log::flush_unless_full(LOG_PATIENCE),
+        _ => {
+            // A late signal replaces the exit code only if stderr is full.
+            log::flush_unless_full(Duration::ZERO);
+            if !log::is_idle() {
+                signals::interruptible(log::flush);
+            }
+        }
     }
     if exit == Exit::CtrlC {
         signals::die_by_interrupt();
@@ -134,7 +143,7 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
         _ => OnReload::End,
     })?;
     let outcome = async {
-        let fleet = signals.or_signal(open(cli, report)).await?;
+        let fleet = signals.or_signal(open_interruptibly(cli, report)).await?;
         let outcome = take_lock(&fleet, &cli.command, &mut signals, report).await;
         finish(&fleet, &cli.command, outcome).await
     };
@@ -145,6 +154,12 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
             Err(failure)
         }
     }
+}
+
+/// As [`open`], but a signal also ends a read that blocks, as of a nodes file or a certificate that is a pipe.
+async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
+    let mut opening = pin!(open(cli, report));
+    poll_fn(|context| signals::interruptible(|| opening.as_mut().poll(context))).await
 }
 
 /// Opens the nodes. The time that this waits for password files is taken from `--wait`.

@@ -76,6 +76,32 @@ fn a_waiter_at_a_stopped_terminal_runs_its_command() {
     machine.wait_for_file("ran");
 }
 
+#[test]
+fn a_signal_ends_the_wait_to_write_the_last_error() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+
+    for signal in [Signal::TERM, Signal::HUP, Signal::QUIT] {
+        let (_unread, stderr) = full_pipe();
+        let name = format!("job{}", signal.as_raw());
+        let script = format!("echo $$ > {name}; exec sleep 60");
+        let mut run =
+            machine.command(["run", "--expiry", "3s", "--timeout-factor", "0.25", &name, "-c", &script]);
+        let mut run = run.stderr(stderr).spawn().unwrap();
+        let command = machine.wait_for_file(&name);
+        server.flushall();
+        wait_until("the command ends", SOON, || !is_alive(&command));
+
+        // Nothing shows when redsync begins to wait for stderr, so the signal is repeated.
+        wait_until("it exits", SOON, || {
+            kill_process(Pid::from_child(&run), signal).unwrap();
+            run.try_wait().unwrap().is_some()
+        });
+
+        assert_eq!(exit_code(&mut run), Some(128 + signal.as_raw()));
+    }
+}
+
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = io::pipe().unwrap();
     ioctl_fionbio(&writer, true).unwrap();

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use crate::support::{Machine, Outcome, finish};
+use crate::support::{Machine, Outcome, Running, finish};
 use redsync_testkit::{RedisServer, servers};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 #[test]
@@ -226,4 +227,17 @@ fn doctor_shows_a_suspect_line_and_keeps_its_exit_code() {
 
     assert!(suspect.stdout.contains("nodes: line 1: a semicolon"), "{suspect}");
     assert_eq!(suspect.code, plain.code, "{suspect}");
+}
+
+#[test]
+fn a_signal_ends_the_wait_for_a_file_that_is_a_pipe() {
+    let machine = Machine::new();
+    let pipe = machine.fifo("nodes");
+    let running = Running::start(machine.command(["run", "job", "true"]).env("REDSYNC_NODES_FILE", "nodes"));
+    // This returns when redsync has opened the other end.
+    let _writer = fs::OpenOptions::new().write(true).open(pipe).unwrap();
+
+    running.signal(Signal::TERM);
+
+    assert_eq!(running.outcome().code, Some(143));
 }

@@ -4,10 +4,13 @@
 use std::fs::File;
 use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use rustix::process::{Signal, getpid, getppid};
+use signal_hook::flag;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
@@ -17,8 +20,8 @@ use crate::exit::Exit;
 use crate::report::Failure;
 use crate::sys;
 
-/// The signals that end a wait, or that redsync forwards to a running command. They do not end redsync while
-/// this exists.
+/// The signals that end a wait, or that redsync forwards to a running command. From now on, they end redsync
+/// only within [`interruptible`].
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
     /// The senders of INT. `None` without a terminal.
@@ -52,6 +55,8 @@ impl Signals {
         let streams = wanted.map(|signal| Ok((signal, stream(signal)?))).collect::<Result<_, Failure>>()?;
         let interrupt = (!sys::was_ignored_at_start(Signal::INT)).then_some(Signal::INT.as_raw());
         let interrupts = File::open("/dev/tty").and_then(|_| SignalsInfo::new(interrupt)).ok();
+
+        install_exits(on_reload, interrupts.is_some())?;
         Ok(Self { streams, interrupts, on_reload, requests_exit: false, has_seen_ctrl_c: false })
     }
 
@@ -130,6 +135,38 @@ impl Signals {
         }
     }
 }
+
+/// Runs `work`, which may block the thread, and lets TERM, INT, HUP and QUIT end the process meanwhile.
+/// Without this, they would wait for the runtime. The process must hold no lock.
+pub(crate) fn interruptible<T>(work: impl FnOnce() -> T) -> T {
+    IS_INTERRUPTIBLE.store(true, Ordering::SeqCst);
+    let result = work();
+    IS_INTERRUPTIBLE.store(false, Ordering::SeqCst);
+    result
+}
+
+/// Installs the handlers that end the process within [`interruptible`], as a signal ends a wait.
+fn install_exits(on_reload: OnReload, has_terminal: bool) -> Result<(), Failure> {
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
+        let is_reload = signal == Signal::HUP && on_reload == OnReload::Ignore && !has_terminal;
+        if is_reload || sys::was_ignored_at_start(signal) {
+            continue;
+        }
+
+        let number = signal.as_raw();
+        let condition = Arc::clone(&*IS_INTERRUPTIBLE);
+        // This may be Ctrl-C; see `die_by_interrupt`.
+        let installed = if signal == Signal::INT && has_terminal && !getpid().is_init() {
+            flag::register_conditional_default(number, condition)
+        } else {
+            flag::register_conditional_shutdown(number, 128 + number, condition)
+        };
+        installed.map_err(|error| Failure::system("cannot listen for signals", &error))?;
+    }
+    Ok(())
+}
+
+static IS_INTERRUPTIBLE: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Ends this process by INT. bash ends a script after Ctrl-C only if its child has died by that signal.
 ///
