@@ -1,8 +1,9 @@
 //! `redsync lead` keeps a command running on one machine at a time, and `redsync leader` prints who leads.
 
+use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use crate::support::{Machine, Running, SOON, finish, is_alive, locks_on};
+use crate::support::{Machine, Running, SOON, finish, is_alive, is_stopped, locks_on};
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
 
@@ -186,4 +187,27 @@ fn quiet_reports_the_end_of_a_command_only_if_it_has_failed() {
 
     wait_until("it reports the failure", SOON, || running.stderr().contains("(exit status: 3)"));
     assert!(!running.stderr().contains("(exit status: 0)"), "{}", running.stderr());
+}
+
+#[test]
+fn ctrl_z_stops_a_standby_that_has_led() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let script = "echo $$ >> terms; exec sleep 60";
+    let mut command =
+        machine.command(["lead", "--expiry", "3s", "--timeout-factor", "0.25", "job", "-c", script]);
+    // In a group of its own, as a shell starts a job. The kernel does not stop an orphaned group.
+    let running = Running::start(command.process_group(0));
+    let pid = running.pid().as_raw_nonzero().to_string();
+    machine.wait_for_file("terms");
+    server.set("job", "5f1c@other:1", Some(600_000));
+    wait_until("it stands by", SOON, || machine.redsync(["status", "job"]).stdout.contains("waiting"));
+
+    running.signal(Signal::TSTP);
+    wait_until("it stops", SOON, || is_stopped(&pid));
+    running.signal(Signal::CONT);
+    server.command(&["DEL", "job"]);
+
+    wait_until("it leads again", SOON, || machine.read("terms").lines().count() == 2);
+    assert!(!is_stopped(&pid));
 }

@@ -15,7 +15,7 @@ use crate::commands::run::{exit, release, run_under, watchdog};
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
 use crate::process::run_lock::RunLock;
-use crate::process::signals::Signals;
+use crate::process::signals::{Signals, StopRequests};
 use crate::process::supervisor::Ended;
 use crate::process::terminal::restore_signal_mask;
 use crate::process::terminate::TerminationResult;
@@ -34,12 +34,14 @@ pub(crate) async fn lead(
     args.check()?;
     let run = &args.run;
     let mut pause = Pause::default();
+    let mut stop_requests = StopRequests::default();
+
     loop {
-        let guard = match campaign(fleet, args, signals, report).await {
+        let guard = match stop_requests.obey_during(campaign(fleet, args, signals, report)).await {
             // A candidate keeps campaigning through an outage of the nodes.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
                 report.failure(&fleet.advise(failure));
-                wait(Pause::SHORTEST, signals).await?;
+                stop_requests.obey_during(wait(Pause::SHORTEST, signals)).await?;
                 continue;
             }
             guard => guard?,
@@ -53,6 +55,8 @@ pub(crate) async fn lead(
         // The next leader's command must not run beside what this one has left.
         held.ends_rest = true;
         let ended = run_under(held, run, &[], reaper, signals).await;
+        stop_requests = StopRequests::listen();
+
         // redsync releases the lock only after the command has ended, or has not started.
         let lost = guards.lost();
         let released = release(guards, run, &ended).await;
@@ -86,7 +90,7 @@ pub(crate) async fn lead(
                     report.warning("ended", &message);
                 }
 
-                wait(pause, signals).await?;
+                stop_requests.obey_during(wait(pause, signals)).await?;
             }
         }
     }

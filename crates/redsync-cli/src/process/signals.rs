@@ -1,6 +1,7 @@
 //! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on to the
 //! command; [`JobSignals`] drive job control.
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
@@ -9,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Signal, getpid, getppid};
+use rustix::process::{Signal, getpid, getppid, kill_process};
 use signal_hook::flag;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
@@ -232,6 +233,38 @@ impl JobSignals {
     /// Drops a pending TSTP after redsync has been stopped.
     pub(crate) async fn discard_stop(&mut self) {
         let _ = timeout(Duration::ZERO, next_or_never(self.stop_requests.as_mut())).await;
+    }
+}
+
+/// Stops redsync at Ctrl-Z between two commands. The handler of [`JobSignals`] cannot be removed, so TSTP no
+/// longer does that by itself. The default does nothing, which is right before the first command.
+#[derive(Default)]
+pub(crate) struct StopRequests(Option<unix::Signal>);
+
+impl StopRequests {
+    /// Call this after each command, so that the signals during that command do not count.
+    pub(crate) fn listen() -> Self {
+        if sys::was_ignored_at_start(Signal::TSTP) {
+            return Self(None);
+        }
+        Self(stream(Signal::TSTP).ok())
+    }
+
+    /// Returns the result of `work`, and stops redsync at each TSTP until then.
+    pub(crate) async fn obey_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            never = self.obey() => match never {},
+            outcome = work => outcome,
+        }
+    }
+
+    async fn obey(&mut self) -> Infallible {
+        loop {
+            next_or_never(self.0.as_mut()).await;
+            // As with TSTP, the kernel ignores TTIN if no process could continue redsync.
+            let _ = kill_process(getpid(), Signal::TTIN);
+        }
     }
 }
 
