@@ -201,7 +201,7 @@ fn ctrl_z_stops_a_standby_that_has_led() {
     let pid = running.pid().as_raw_nonzero().to_string();
     machine.wait_for_file("terms");
     server.set("job", "5f1c@other:1", Some(600_000));
-    wait_until("it stands by", SOON, || machine.redsync(["status", "job"]).stdout.contains("waiting"));
+    wait_until("it stands by", SOON, || machine.redsync(["status", "job"]).stdout.contains("1 waiter"));
 
     running.signal(Signal::TSTP);
     wait_until("it stops", SOON, || is_stopped(&pid));
