@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use redsync::inspect::{Inspection, LockState};
+use redsync::inspect::{Holder, Inspection, LockState, TimeLeft};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Wait};
 use redsync_proto::words::in_words;
@@ -340,16 +340,19 @@ impl<'a> Waiting<'a> {
     ) -> Result<T, Failure> {
         let began = Instant::now();
         let locked = async {
-            let outcome = tokio::select! {
+            let mut outcome = tokio::select! {
                 biased;
                 outcome = locking => outcome,
                 never = self.warn_of_foreign_key(report) => match never {},
                 never = self.show_progress(report) => match never {},
             };
 
-            match &outcome {
+            match &mut outcome {
                 Ok(_) => self.forget_foreign_keys(report),
-                Err(error) => self.warn_of_refusal_by_foreign_key(error, report),
+                Err(error) => {
+                    self.look_up_time_left(error).await;
+                    self.warn_of_refusal_by_foreign_key(error, report);
+                }
             }
             outcome.map_err(|error| refused(error, self, began))
         };
@@ -393,6 +396,30 @@ impl<'a> Waiting<'a> {
             sleep(LOG_DELAY).await;
         }
         pending().await
+    }
+
+    /// Adds the time left to the foreign holders in `error`. An attempt without a fence does not learn it, but
+    /// it may be the only sign that a key is no lock.
+    async fn look_up_time_left(&self, error: &mut Error) {
+        let Error::Taken { name, nodes, .. } = error else { return };
+        let is_unclear = |holder: &Holder| {
+            holder.time_left() == TimeLeft::Unknown && !holder.has_redsync_token() && !holder.seems_no_lock()
+        };
+        if !nodes.iter().any(|node| matches!(node, NodeError::Taken { holder, .. } if is_unclear(holder))) {
+            return;
+        }
+
+        let inspecting = timeout(INSPECT_INTERVAL, self.fleet.redsync.inspect(name.as_str()));
+        let Ok(Ok(inspection)) = inspecting.await else { return };
+        let Some(present) = inspection.holder() else { return };
+
+        for node in nodes {
+            if let NodeError::Taken { holder, .. } = node
+                && holder.token() == present.token()
+            {
+                holder.clone_from(&present);
+            }
+        }
     }
 
     /// Warns if `error` is due to a key that is probably no lock, unless the wait has said so.

@@ -72,3 +72,14 @@ fn quiet_warns_of_other_data_once_and_again_when_it_changes() {
 
     assert_eq!(warnings, [true, false, true]);
 }
+
+#[test]
+fn a_try_without_a_fence_notices_a_key_that_never_expires() {
+    let server = RedisServer::start();
+    server.command(&["SET", "orders", "secret"]);
+
+    let outcome = Machine::with_nodes([&server]).run_sh("--no-fence --try orders", "true");
+
+    assert!(outcome.stderr.contains("the key \"orders\" seems to be no lock"), "{outcome}");
+    assert!(!outcome.stderr.contains("secret"), "{outcome}");
+}
