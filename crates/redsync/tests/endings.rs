@@ -12,12 +12,13 @@ use std::{env, io, thread};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use crate::support::warnings::all_warnings;
 use crate::support::{DEADLINE, connect_to, over};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,6 +32,14 @@ enum Way {
     MainReturns,
     /// The task is aborted, and the program calls `shutdown`.
     Shutdown,
+    /// The runtime is dropped, and the same thread calls redsync in another one.
+    NextRuntime,
+    /// The runtime is dropped by a thread that then ends, as after a `#[tokio::test]`.
+    ThreadEnds,
+    /// The runtime ends by `shutdown_background`, and the same thread calls redsync in another one.
+    ClosesInBackground,
+    /// As `MainReturns`, with a lock delay of [`DELAY`]. The lock counts as free if only that is left.
+    MainReturnsWithDelay,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,8 +62,8 @@ enum Stage {
 /// From which stage on the lock is free, for the kinds `Async`, `SpawnBlocking` and `RunBlocking`.
 ///
 /// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names these
-/// rows.
-const TABLE: [(Way, [Stage; 3]); 8] = {
+/// rows. With several workers, `NextRuntime` and `ThreadEnds` are like `RuntimeCloses`.
+const TABLE: [(Way, [Stage; 3]); 12] = {
     use Stage::{Cut, Done, Exit};
     [
         (Way::Returns, [Done, Done, Done]),
@@ -65,6 +74,10 @@ const TABLE: [(Way, [Stage; 3]); 8] = {
         (Way::RuntimeCloses, [Exit, Exit, Done]),
         (Way::MainReturns, [Exit, Exit, Exit]),
         (Way::Shutdown, [Cut, Cut, Done]),
+        (Way::NextRuntime, [Done, Done, Done]),
+        (Way::ThreadEnds, [Done, Done, Done]),
+        (Way::ClosesInBackground, [Exit, Exit, Done]),
+        (Way::MainReturnsWithDelay, [Exit, Exit, Exit]),
     ]
 };
 
@@ -73,7 +86,9 @@ const KINDS: [Kind; 3] = [Kind::Async, Kind::SpawnBlocking, Kind::RunBlocking];
 /// No lock expires during a test.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Tells this test binary which row to play, and the server's URL.
+const DELAY: Duration = Duration::from_secs(100);
+
+/// Tells this test binary which row to play, and the servers' URLs.
 const ROW: &str = "REDSYNC_TEST_ROW";
 
 #[test]
@@ -81,31 +96,58 @@ fn the_next_holder_may_start_when_the_table_says() {
     if let Ok(row) = env::var(ROW) {
         let words: Vec<&str> = row.split(' ').collect();
         let [way, kind, flavour] = [0, 1, 2].map(|at| words[at].parse::<usize>().unwrap());
-        return play(TABLE[way].0, KINDS[kind], runtime(flavour), words[3]);
+        return play(TABLE[way].0, KINDS[kind], runtime(flavour), words[3] == "true", &words[4..]);
     }
-    let server = RedisServer::start();
+    let servers = servers(3);
     thread::scope(|scope| {
         for (kind, flavour) in (0..KINDS.len()).flat_map(|kind| [(kind, 0), (kind, 1)]) {
-            let server = &server;
-            scope.spawn(move || (0..TABLE.len()).for_each(|way| check_row(server, way, kind, flavour)));
+            let servers = &servers;
+            scope.spawn(move || {
+                for way in 0..TABLE.len() {
+                    check_row(&servers[..1], false, way, kind, flavour);
+                }
+            });
+        }
+    });
+
+    // The rows in which a runtime closes, on three nodes and for readers.
+    thread::scope(|scope| {
+        for (nodes, is_reader) in [(1, true), (3, false), (3, true)] {
+            let servers = &servers[..nodes];
+            scope.spawn(move || {
+                for way in 8..TABLE.len() {
+                    check_row(servers, is_reader, way, 1, 0);
+                }
+            });
         }
     });
 }
 
-fn check_row(server: &RedisServer, way: usize, kind: usize, flavour: usize) {
-    let (row, free_from) = (format!("{way} {kind} {flavour} {}", server.url()), TABLE[way].1[kind]);
-    let what = format!("{:?}, {:?}, flavour {flavour}", TABLE[way].0, KINDS[kind]);
+fn check_row(servers: &[RedisServer], is_reader: bool, way_index: usize, kind: usize, flavour: usize) {
+    let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
+    let row = format!("{way_index} {kind} {flavour} {is_reader} {}", urls.join(" "));
+    let (way, stages) = TABLE[way_index];
+    let what = format!("{way:?}, {:?}, row {row}", KINDS[kind]);
+
+    let has_workers = flavour == 1;
+    let free_from = match way {
+        Way::NextRuntime | Way::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => Stage::Exit,
+        _ => stages[kind],
+    };
+    let delay = if way == Way::MainReturnsWithDelay { DELAY } else { Duration::ZERO };
+    let time_left = |server: &RedisServer| Duration::from_millis(server.pttl(&row).max(0).unsigned_abs());
+    let is_free = || servers.iter().filter(|server| time_left(server) <= delay).count() > servers.len() / 2;
+
     let mut player = Player::start(&row);
     player.awaits("works");
     for stage in [Stage::Cut, Stage::Done, Stage::Exit] {
         // When `main` returns, the exit follows the last thread at once.
-        if TABLE[way].0 == Way::MainReturns
+        if matches!(way, Way::MainReturns | Way::MainReturnsWithDelay)
             && (stage == Stage::Done || stage == Stage::Cut && KINDS[kind] == Kind::Async)
         {
             continue;
         }
         player.goes_to(stage);
-        let is_free = || server.get(&row).is_none();
         match stage {
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
@@ -116,6 +158,11 @@ fn check_row(server: &RedisServer, way: usize, kind: usize, flavour: usize) {
                 assert!(!is_free(), "{what}: free at {stage:?}");
             }
         }
+    }
+
+    if way == Way::MainReturnsWithDelay && KINDS[kind] != Kind::RunBlocking {
+        let closed = servers.iter().filter(|server| time_left(server) > DELAY / 2).count();
+        assert!(closed > servers.len() / 2, "{what}: the delay is skipped");
     }
 }
 
@@ -157,7 +204,7 @@ fn say(word: &str) {
 }
 
 /// The part of the child process. This function stands for its `main`.
-fn play(way: Way, kind: Kind, runtime: Runtime, url: &str) {
+fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) {
     let ((cut, is_cut), (finish, may_finish)) = (oneshot::channel(), oneshot::channel());
     let (exit, may_exit) = oneshot::channel();
     thread::spawn(move || {
@@ -165,15 +212,19 @@ fn play(way: Way, kind: Kind, runtime: Runtime, url: &str) {
             _ = go.send(());
         }
     });
-    let redsync = over([url.to_owned()]);
-    let mutex = redsync.mutex(env::var(ROW).unwrap()).expiry(LONG);
+    all_warnings();
+    let connect = || over(urls.iter().map(|url| (*url).to_owned()));
+    let redsync = connect();
+    let name = env::var(ROW).unwrap();
+    let mutex = if is_reader { redsync.rw_mutex(&name).read() } else { redsync.mutex(&name) }.expiry(LONG);
+    let mutex = if way == Way::MainReturnsWithDelay { mutex.lock_delay(DELAY) } else { mutex };
     let (work, has_ended) = work(mutex, way, kind, may_finish);
+    let await_end = move || _ = has_ended.recv();
     let done = move || {
-        _ = has_ended.recv();
         say("Done");
-        may_exit.blocking_recv()
+        may_exit.blocking_recv().unwrap();
     };
-    let closes = matches!(way, Way::RuntimeCloses | Way::MainReturns);
+    let call_again = || self::runtime(0).block_on(connect().inspect(&name)).unwrap();
     runtime.block_on(async {
         if way == Way::LosesSelect {
             tokio::select! {
@@ -191,15 +242,49 @@ fn play(way: Way, kind: Kind, runtime: Runtime, url: &str) {
             redsync.shutdown().await;
         }
     });
-    say("Cut");
-    if closes {
-        drop(runtime);
-    } else {
-        return runtime.block_on(runtime.spawn_blocking(done)).unwrap().unwrap();
+
+    match way {
+        Way::MainReturns | Way::MainReturnsWithDelay => {
+            say("Cut");
+            drop(runtime);
+        }
+        Way::RuntimeCloses | Way::NextRuntime => {
+            say("Cut");
+            drop(runtime);
+            await_end();
+            if way == Way::NextRuntime {
+                call_again();
+            }
+            done();
+        }
+        Way::ThreadEnds => {
+            say("Cut");
+            let dropping = thread::spawn(move || {
+                drop(runtime);
+                await_end();
+            });
+            dropping.join().unwrap();
+            done();
+        }
+        Way::ClosesInBackground => {
+            runtime.shutdown_background();
+            call_again();
+            say("Cut");
+            await_end();
+            done();
+        }
+        _ => {
+            say("Cut");
+            let waiting = runtime.spawn_blocking(move || {
+                await_end();
+                done();
+            });
+            runtime.block_on(waiting).unwrap();
+        }
     }
-    if way == Way::RuntimeCloses {
-        done().unwrap();
-    }
+
+    // No guard has outlived its runtime.
+    assert!(!all_warnings().concat().contains("the runtime that renewed guards has ended"));
 }
 
 /// Returns work under `mutex` that ends when `may_finish` says so, and a channel that closes at that time.

@@ -91,6 +91,7 @@ mod support;
 mod suspended;
 mod systems;
 mod takeovers;
+mod tokio_drop_order;
 mod unconfirmed_grants;
 mod unguarded;
 mod urls;

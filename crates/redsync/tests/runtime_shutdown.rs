@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::support::timing::{
     END_WAIT, RENEWED, assert_done_after, await_later_ends, await_renewals, lost_on_time,
 };
-use crate::support::warnings::warnings_during;
+use crate::support::warnings::{all_warnings, warnings_during};
 use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
@@ -90,17 +90,22 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
     let server = RedisServer::start();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
 
-    let _guard = runtime.block_on(async {
-        let redsync = connect_to(&server).await;
-        let guard = redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock().await.unwrap();
-        // Until the guard has been renewed.
-        tokio::time::sleep(SECOND / 2).await;
-        guard
+    // The number of guards tells this test's warning from those of others.
+    let _guards = runtime.block_on(async {
+        let names = (0..37).map(|number| format!("name-{number}"));
+        let guards = connect_to(&server).await.lock_all(names).expiry(60 * SECOND).lock().await.unwrap();
+        // Lets the task that renews them start.
+        tokio::task::yield_now().await;
+        guards
     });
+    let is_ours = |warning: &String| {
+        warning.contains("the runtime that renewed guards has ended") && warning.contains("guards=37 ")
+    };
+    assert!(!all_warnings().iter().any(is_ours));
 
-    let warnings = warnings_during(|| drop(runtime));
+    drop(runtime);
 
-    assert!(warnings.concat().contains("the runtime that renewed guards has ended"), "{warnings:?}");
+    wait_until("the library warns", DEADLINE, || all_warnings().iter().any(is_ours));
 }
 
 fn warnings_of_drop(guard: Guard) -> usize {

@@ -5,9 +5,10 @@
 //!
 //! 1. After work that has ended, and for a guard that the program drops, the release is sent at once.
 //! 2. After work that was cut off, it is sent after [`CUT_OFF_GRACE`]. If the runtime closes first, or has
-//!    dropped the guard itself, the release waits for the exit of the process.
-//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, that lock is left to
-//!    expire.
+//!    dropped the guard itself, the release waits for the exit of the process, or until the runtime's threads
+//!    are [known to be done](crate::runtime::closed).
+//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, the delay counts from
+//!    when the release would have been sent.
 //!
 //! Two functions without I/O decide all this: [`EndOfGuard::decide`] when a guard is dropped or unlocked, and
 //! [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of the file carries that out.
@@ -23,6 +24,7 @@ use crate::error::Error;
 use crate::events;
 use crate::protocol::Instant;
 use crate::protocol::leases::Standing;
+use crate::runtime::closed::start_after_this_runtime;
 use crate::runtime::exit::at_exit;
 use crate::runtime::tasks::is_refused_by_closing_runtime;
 
@@ -94,7 +96,6 @@ struct EndOfRuntime {
     work: Work,
     /// True if the runtime was closing already when the guard was dropped.
     was_closing: bool,
-    has_lock_delay: bool,
     /// True if the leases must last longer than they do, for `hold_at_least`.
     must_extend: bool,
 }
@@ -105,8 +106,8 @@ enum Rescue {
     /// At once, and the end of the runtime waits for it.
     NowAndWait,
     Now,
-    AtExit,
-    Never,
+    /// When the runtime's threads are certainly done: at the exit at the latest.
+    AfterThreads,
 }
 
 impl EndOfRuntime {
@@ -116,9 +117,8 @@ impl EndOfRuntime {
             (Work::NotBegun, true) => Rescue::Now,
             (Work::NotBegun | Work::Ended, _) | (Work::Unknown, false) => Rescue::NowAndWait,
             _ if self.must_extend => Rescue::NowAndWait,
-            _ if self.has_lock_delay => Rescue::Never,
             // SAFETY RULE (protocol §8): threads of the work may run until the process exits.
-            (Work::CutOff(_), _) | (Work::Unknown, true) => Rescue::AtExit,
+            (Work::CutOff(_), _) | (Work::Unknown, true) => Rescue::AfterThreads,
         }
     }
 }
@@ -238,7 +238,7 @@ impl<D: OnOutcome> Ending<D> {
 
 impl<D: OnOutcome> Drop for Ending<D> {
     fn drop(&mut self) {
-        let Some(release) = self.release.take() else { return };
+        let Some(mut release) = self.release.take() else { return };
         let state = Arc::clone(&release.state);
         state.expect_no_grants();
 
@@ -246,7 +246,6 @@ impl<D: OnOutcome> Drop for Ending<D> {
         let facts = EndOfRuntime {
             work: self.work,
             was_closing: is_refused_by_closing_runtime(),
-            has_lock_delay: !delay.is_zero(),
             must_extend: release.closed_until() > state.valid_until().map(|end| end + delay),
         };
 
@@ -258,8 +257,14 @@ impl<D: OnOutcome> Drop for Ending<D> {
                 self.scope.wait_on_drop();
             }
             Rescue::Now => rescues.start(ended, release),
-            Rescue::AtExit => at_exit(state.expiry().as_duration(), move || rescues.start(ended, release)),
-            Rescue::Never => {}
+            Rescue::AfterThreads => {
+                let deferred = at_exit(state.expiry().as_duration(), move || {
+                    // A last query of the work may still be in flight.
+                    release.keep_closed_for(delay);
+                    rescues.start(ended, release);
+                });
+                start_after_this_runtime(deferred);
+            }
         }
     }
 }
@@ -313,19 +318,18 @@ mod tests {
 
     #[test]
     fn a_request_that_its_runtime_drops_is_sent_as_the_table_says() {
-        use Rescue::{AtExit, Never, Now, NowAndWait};
+        use Rescue::{AfterThreads, Now, NowAndWait};
 
         // The columns: the guard was dropped before its runtime closed, or by the closing runtime.
-        for (work, has_lock_delay, must_extend, expected) in [
-            (Work::NotBegun, false, false, [NowAndWait, Now]),
-            (Work::Ended, false, false, [NowAndWait, NowAndWait]),
-            (Work::Unknown, false, false, [NowAndWait, AtExit]),
-            (Work::CutOff(at(0)), false, false, [AtExit, AtExit]),
-            (Work::CutOff(at(0)), false, true, [NowAndWait, NowAndWait]),
-            (Work::CutOff(at(0)), true, false, [Never, Never]),
+        for (work, must_extend, expected) in [
+            (Work::NotBegun, false, [NowAndWait, Now]),
+            (Work::Ended, false, [NowAndWait, NowAndWait]),
+            (Work::Unknown, false, [NowAndWait, AfterThreads]),
+            (Work::CutOff(at(0)), false, [AfterThreads, AfterThreads]),
+            (Work::CutOff(at(0)), true, [NowAndWait, NowAndWait]),
         ] {
             let decide =
-                |was_closing| EndOfRuntime { work, was_closing, has_lock_delay, must_extend }.decide();
+                |was_closing| EndOfRuntime { work, was_closing, must_extend }.decide();
 
             assert_eq!([false, true].map(decide), expected, "{work:?}");
         }

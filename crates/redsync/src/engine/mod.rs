@@ -75,6 +75,7 @@ use crate::node::identities::Identities;
 use crate::node::pace::Pace;
 use crate::node::{ClientId, Node};
 use crate::protocol::{Instant, LockName, Quorum};
+use crate::runtime::closed::finish_closed_runtime;
 use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
 
@@ -113,6 +114,7 @@ impl Engine {
         if !self.is_described.load(Ordering::Relaxed) && !self.is_described.swap(true, Ordering::Relaxed) {
             events::describe(&self.nodes);
         }
+        finish_closed_runtime();
         self.renewer.serve_in(self.tasks.runtime_for(&current));
         Ok(self.clock.now())
     }

@@ -284,6 +284,19 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         self.hold.as_ref().map(|hold| hold.until)
     }
 
+    /// Makes the lock open no earlier than `delay` from now.
+    pub(super) fn keep_closed_for(&mut self, delay: Duration) {
+        if delay.is_zero() {
+            return;
+        }
+
+        let state = Arc::clone(&self.state);
+        let delay_ends = state.engine.clock.now() + delay;
+        let until = self.closed_until().map_or(delay_ends, |until| until.max(delay_ends));
+        let voters = state.lock().leases.holders();
+        self.hold = Some(MinimumHold { state, voters, until, may_be_overtaken: false });
+    }
+
     pub(super) const fn is_unreported(&self) -> bool {
         self.on_outcome.is_some()
     }

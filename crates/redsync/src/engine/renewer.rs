@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
+use tracing::instrument::WithSubscriber;
 
 use crate::clock::{Clock, until};
 use crate::engine::renew::{Due, PendingLoss};
@@ -157,6 +158,26 @@ impl Renewer {
         self.deadlines.lock().guards.len()
     }
 
+    /// Warns if guards outlive the last runtime. A runtime drops its tasks in any order, so the guards that
+    /// exist now may be about to end too. Therefore this checks a little later.
+    fn warn_of_surviving_guards(self: &Arc<Self>) {
+        let Some(spare) = spare_runtime() else { return };
+        let renewer = Arc::downgrade(self);
+
+        let check = async move {
+            tokio::time::sleep(RUNTIME_END_GRACE).await;
+            let Some(renewer) = renewer.upgrade() else { return };
+
+            let deadlines = renewer.deadlines.lock();
+            let unserved = if deadlines.alarms.is_empty() { deadlines.guards.len() } else { 0 };
+            drop(deadlines);
+            if unserved > 0 {
+                events::last_runtime_ended(unserved);
+            }
+        };
+        spare.spawn(check.with_current_subscriber());
+    }
+
     /// Starts the renewals and reports the losses that are due at `now`.
     fn run_due(&self, now: Instant) {
         let (mut renewals, mut lost) = (Vec::new(), Vec::new());
@@ -262,10 +283,13 @@ impl Drop for Task {
         if let Some(spare) = renewer.any(TokenState::is_on_thread).then(spare_runtime).flatten() {
             renewer.serve_in(spare);
         } else if self.has_started && is_last && renewer.guards() > 0 {
-            events::last_runtime_ended(renewer.guards());
+            renewer.warn_of_surviving_guards();
         }
     }
 }
+
+/// How long a runtime may take to drop all its tasks.
+const RUNTIME_END_GRACE: Duration = Duration::from_millis(500);
 
 /// Deadlines that are this close are served together. That saves wake-ups, and the requests share their
 /// writes.

@@ -20,20 +20,30 @@ pub(crate) trait Unfinished: Send + Sync {
     fn finish(&self);
 }
 
+/// Identifies work that is deferred until the exit.
+pub(crate) type DeferredId = u64;
+
 /// Calls `start` when the process exits, unless that takes longer than `within`.
-pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) {
+pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -> DeferredId {
     let mut pending = exit().pending.lock();
-    pending.last_number += 1;
-    let number = pending.last_number;
-    pending.starts.insert(number, Box::new(start));
+    pending.last_id += 1;
+    let id = pending.last_id;
+    pending.starts.insert(id, Box::new(start));
     drop(pending);
-    spare_runtime().inspect(|spare| {
+
+    if let Some(spare) = spare_runtime() {
         spare.spawn(async move {
             tokio::time::sleep(within).await;
-            let too_late = exit().pending.lock().starts.remove(&number);
+            let too_late = exit().pending.lock().starts.remove(&id);
             drop(too_late);
         });
-    });
+    }
+    id
+}
+
+/// Starts deferred work now. If the caller `waits`, blocks as the exit would.
+pub(crate) fn start_early(ids: Vec<DeferredId>, waits: bool) {
+    finish_on_new_thread(Some(ids), waits);
 }
 
 /// Makes the exit wait for `work`, if it still exists then.
@@ -47,40 +57,62 @@ struct Exit {
     /// A forked child inherits this value and the hook, but the work is its parent's.
     process: u32,
     pending: Mutex<Pending>,
-    done: Condvar,
 }
 
 #[derive(Default)]
 struct Pending {
-    starts: BTreeMap<u64, Box<dyn FnOnce() + Send>>,
-    last_number: u64,
+    starts: BTreeMap<DeferredId, Box<dyn FnOnce() + Send>>,
+    last_id: DeferredId,
     unfinished: Vec<Weak<dyn Unfinished>>,
-    is_done: bool,
 }
 
 impl Exit {
-    fn finish(&self) {
-        let starts = std::mem::take(&mut self.pending.lock().starts);
-        starts.into_values().for_each(|start| start());
-        let unfinished: Vec<Arc<_>> =
-            self.pending.lock().unfinished.iter().filter_map(Weak::upgrade).collect();
-        unfinished.iter().for_each(|work| work.finish());
-        self.pending.lock().is_done = true;
-        self.done.notify_all();
+    /// Starts the deferred work with these ids, or else all of it. Then waits for all unfinished work.
+    fn finish(&self, only: Option<Vec<DeferredId>>) {
+        let mut pending = self.pending.lock();
+        let starts: Vec<_> = match only {
+            Some(ids) => ids.iter().filter_map(|id| pending.starts.remove(id)).collect(),
+            None => std::mem::take(&mut pending.starts).into_values().collect(),
+        };
+        drop(pending);
+        for start in starts {
+            start();
+        }
+
+        let unfinished: Vec<Arc<_>> = self.pending.lock().unfinished.iter().filter_map(Weak::upgrade).collect();
+        for work in unfinished {
+            work.finish();
+        }
     }
 }
 
 fn exit() -> &'static Exit {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| sys::call_at_exit(hook));
-    EXIT.get_or_init(|| Exit { process: process::id(), pending: Mutex::default(), done: Condvar::new() })
+    EXIT.get_or_init(|| Exit { process: process::id(), pending: Mutex::default() })
 }
 
 extern "C" fn hook() {
+    finish_on_new_thread(None, true);
+}
+
+/// Uses a new thread, because the thread-local values of this one may be gone, and subscribers need theirs.
+fn finish_on_new_thread(only: Option<Vec<DeferredId>>, waits: bool) {
     let Some(exit) = EXIT.get().filter(|exit| exit.process == process::id()) else { return };
-    // On a new thread, because the thread-local values of this one are gone, and subscribers need theirs.
-    if thread::Builder::new().spawn(|| exit.finish()).is_ok() {
-        drop(exit.done.wait_timeout_while(exit.pending.lock(), HOOK_TIMEOUT, |pending| !pending.is_done));
+
+    // Not a channel, because that would need thread-local values on this side.
+    let done = Arc::new((Mutex::new(false), Condvar::new()));
+    let shared = Arc::clone(&done);
+    let spawned = thread::Builder::new().spawn(move || {
+        exit.finish(only);
+        let (is_done, changed) = &*shared;
+        *is_done.lock() = true;
+        changed.notify_all();
+    });
+
+    if spawned.is_ok() && waits {
+        let (is_done, changed) = &*done;
+        drop(changed.wait_timeout_while(is_done.lock(), HOOK_TIMEOUT, |is_done| !*is_done));
     }
 }
 

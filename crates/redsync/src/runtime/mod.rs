@@ -2,6 +2,7 @@
 //! counts short tasks, [`scheduler`] keeps a task with deadlines running, and [`spare`] is the runtime of
 //! last resort. [`exit`] runs work when the process exits. Nothing here knows what a lock is.
 
+pub(crate) mod closed;
 pub(crate) mod exit;
 pub(crate) mod off_worker;
 pub(crate) mod scheduler;

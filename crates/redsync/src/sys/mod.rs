@@ -85,6 +85,9 @@ pub(crate) use self::system::{Timer, host_name, now, path_in_url};
 #[cfg(feature = "redis")]
 pub(crate) use self::system::{coarse_now, connect_unix, limit_unacknowledged};
 
+/// Windows holds its loader lock while it drops a thread's local values, and starts no other thread meanwhile.
+pub(crate) const CAN_WAIT_AT_END_OF_THREAD: bool = !cfg!(windows);
+
 /// Makes the C library call `hook` when `main` returns. On Unix, `std::process::exit` calls it too. If the C
 /// library has no memory left for the hook, it is not called.
 #[expect(unsafe_code, reason = "std has no hook for the exit")]

@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::sync::Once;
+use std::sync::{Mutex, Once};
 
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
@@ -13,12 +13,24 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 /// Returns the messages of the warnings that this thread emits during `action`.
 pub(crate) fn warnings_during(action: impl FnOnce()) -> Vec<String> {
-    static SUBSCRIBED: Once = Once::new();
-    SUBSCRIBED.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
+    subscribe();
     MESSAGES.set(Some(Vec::new()));
     action();
     MESSAGES.take().unwrap()
 }
+
+/// Returns the warnings of all threads since the first call of a function of this file, each with its fields.
+pub(crate) fn all_warnings() -> Vec<String> {
+    subscribe();
+    ALL.lock().unwrap().clone()
+}
+
+fn subscribe() {
+    static SUBSCRIBED: Once = Once::new();
+    SUBSCRIBED.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
+}
+
+static ALL: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 thread_local! {
     static MESSAGES: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
@@ -32,7 +44,9 @@ impl Subscriber for Warnings {
     }
 
     fn event(&self, event: &Event<'_>) {
+        let mut text = String::new();
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            text.push_str(&format!("{field}={value:?} "));
             if field.name() == "message" {
                 // A thread that is ending may have dropped its variable.
                 let _ = MESSAGES.try_with(|messages| {
@@ -40,6 +54,7 @@ impl Subscriber for Warnings {
                 });
             }
         });
+        ALL.lock().unwrap().push(text);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -1,0 +1,89 @@
+//! Notices when the blocking threads of a closed runtime are certainly done, so that its locks need not wait
+//! for the exit of the process (protocol §8).
+//!
+//! The drop of a current-thread runtime first drops its tasks, and then waits for its blocking threads, all on
+//! the calling thread. So if that thread later calls redsync or ends, the work is over. Tokio does not document
+//! this order; `tests/tokio_drop_order.rs` checks it.
+
+use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, TryRecvError};
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::runtime::exit::{self, DeferredId};
+use crate::sys;
+
+/// Call this while a runtime drops its tasks. If this thread is going to wait for that runtime's blocking
+/// threads, the `deferred` work starts afterwards, and not only at the exit.
+pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
+    let Ok(current) = Handle::try_current() else { return };
+
+    // If the thread is ending, the exit starts the work.
+    let _ = CLOSING.try_with(|closing| {
+        let mut closing = closing.0.borrow_mut();
+        match &mut *closing {
+            Some(known) if known.runtime.id() == current.id() => known.deferred.push(deferred),
+            _ if will_wait_for_threads(&current) => {
+                *closing = Some(ClosingRuntime { runtime: current, deferred: vec![deferred] });
+                HAS_CLOSING.set(true);
+            }
+            _ => {}
+        }
+    });
+}
+
+/// Does the deferred work of a runtime that this thread has dropped, if there is one. Blocks until it is done.
+#[inline]
+pub(crate) fn finish_closed_runtime() {
+    if HAS_CLOSING.get() {
+        let _ = CLOSING.try_with(|closing| closing.finish(true));
+    }
+}
+
+/// SAFETY RULE (protocol §8): other flavours drop their tasks on workers, which cannot see whether anyone waits
+/// for the blocking threads. `shutdown_background` closes the pool before it drops the tasks, and does not wait.
+fn will_wait_for_threads(runtime: &Handle) -> bool {
+    runtime.runtime_flavor() == RuntimeFlavor::CurrentThread && is_pool_closed(runtime) == Some(false)
+}
+
+/// A closed pool drops new work inside `spawn_blocking`, without running it. `None` if the system refuses a
+/// thread, at which tokio panics.
+fn is_pool_closed(runtime: &Handle) -> Option<bool> {
+    let (sender, has_run) = mpsc::channel();
+    catch_unwind(AssertUnwindSafe(|| drop(runtime.spawn_blocking(move || sender.send(()))))).ok()?;
+    Some(has_run.try_recv() == Err(TryRecvError::Disconnected))
+}
+
+/// The runtime that this thread is dropping, or has dropped.
+struct ThreadState(RefCell<Option<ClosingRuntime>>);
+
+struct ClosingRuntime {
+    runtime: Handle,
+    deferred: Vec<DeferredId>,
+}
+
+impl ThreadState {
+    #[cold]
+    fn finish(&self, waits: bool) {
+        // While the pool is open, the runtime is still dropping tasks, and one of them has called redsync.
+        let closed = self.0.borrow_mut().take_if(|closing| is_pool_closed(&closing.runtime) == Some(true));
+        if let Some(closed) = closed {
+            HAS_CLOSING.set(false);
+            exit::start_early(closed.deferred, waits);
+        }
+    }
+}
+
+impl Drop for ThreadState {
+    fn drop(&mut self) {
+        self.finish(sys::CAN_WAIT_AT_END_OF_THREAD);
+    }
+}
+
+thread_local! {
+    static CLOSING: ThreadState = const { ThreadState(RefCell::new(None)) };
+
+    /// Spares every other call the registration of a destructor.
+    static HAS_CLOSING: Cell<bool> = const { Cell::new(false) };
+}
