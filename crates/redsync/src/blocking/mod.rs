@@ -544,6 +544,10 @@ impl RuntimeThread {
                 "this is redsync's own thread, which cannot wait for itself (a function given to on_lost?)";
             return Err(Error::Runtime { reason: reason.into() });
         }
+
+        // The future runs on another thread, which does not know of a runtime that this one has dropped.
+        crate::runtime::closed::finish_closed_runtime();
+
         let (reply, answer) = mpsc::sync_channel(1);
         self.handle.spawn(Caller::this_thread().blocked_on(async move {
             let _ = reply.send(future.await);

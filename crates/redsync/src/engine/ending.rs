@@ -328,8 +328,7 @@ mod tests {
             (Work::CutOff(at(0)), false, [AfterThreads, AfterThreads]),
             (Work::CutOff(at(0)), true, [NowAndWait, NowAndWait]),
         ] {
-            let decide =
-                |was_closing| EndOfRuntime { work, was_closing, must_extend }.decide();
+            let decide = |was_closing| EndOfRuntime { work, was_closing, must_extend }.decide();
 
             assert_eq!([false, true].map(decide), expected, "{work:?}");
         }

@@ -79,7 +79,8 @@ impl Exit {
             start();
         }
 
-        let unfinished: Vec<Arc<_>> = self.pending.lock().unfinished.iter().filter_map(Weak::upgrade).collect();
+        let unfinished: Vec<Arc<_>> =
+            self.pending.lock().unfinished.iter().filter_map(Weak::upgrade).collect();
         for work in unfinished {
             work.finish();
         }

@@ -169,7 +169,7 @@ impl RunRecords {
             JobStatus::Due(due) => return Some(*due),
             JobStatus::Done(None) => events::job_in_doubt(&self.job, false),
             JobStatus::Done(Some(last)) if last.has_other_schedule => {
-                events::job_has_two_schedules(&self.job)
+                events::job_has_two_schedules(&self.job);
             }
             JobStatus::Done(Some(_)) => {}
         }
