@@ -380,13 +380,11 @@ impl<'a> Waiting<'a> {
         // With several names, a later one may be such a key.
         loop {
             let (name, inspection) = self.inspect().await;
-            if inspection
-                .ok()
-                .and_then(|inspection| inspection.holder())
-                .is_some_and(|holder| holder.seems_no_lock())
-            {
+            let holder = inspection.ok().and_then(|inspection| inspection.holder());
+            if let Some(holder) = holder.filter(Holder::seems_no_lock) {
                 let message = format!("waiting for lock {name:?}, but {}", self.advice_on_foreign_key(name));
-                report.warning(NO_LOCK, &message);
+                let warning = Warning { message, cause: holder.token().to_owned() };
+                risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
                 self.has_warned_of_key.set(true);
                 break;
             }

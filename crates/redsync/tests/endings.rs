@@ -218,7 +218,10 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
     let name = env::var(ROW).unwrap();
     let mutex = if is_reader { redsync.rw_mutex(&name).read() } else { redsync.mutex(&name) }.expiry(LONG);
     let mutex = if way == Way::MainReturnsWithDelay { mutex.lock_delay(DELAY) } else { mutex };
-    let (work, has_ended) = work(mutex, way, kind, may_finish);
+    // Async work could finish before `main` returns, and then no delay would apply.
+    let (_never, never_finishes) = oneshot::channel();
+    let is_endless = way == Way::MainReturnsWithDelay && kind == Kind::Async;
+    let (work, has_ended) = work(mutex, way, kind, if is_endless { never_finishes } else { may_finish });
     let await_end = move || _ = has_ended.recv();
     let done = move || {
         say("Done");

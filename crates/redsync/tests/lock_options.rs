@@ -322,6 +322,23 @@ async fn lock_unless_locks_if_the_signal_never_completes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_does_not_quote_the_data_under_the_name() {
+    let servers = servers(1);
+    let redsync = connect(&servers).await;
+    for (value, ttl) in [
+        ("secret", None),
+        ("ann@secret.example", None),
+        ("christopher.miller@secret.example", Some(3_600_000)),
+    ] {
+        servers[0].set("name", value, ttl);
+
+        let error = redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err().to_string();
+
+        assert!(error.contains("seems to be no lock") && !error.contains("secret"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn errors_of_shuffled_nodes_keep_their_names() {
     let servers = servers(3);
     let redsync = connect(&servers).await;

@@ -381,3 +381,38 @@ fn the_loss_of_a_blocking_guard_is_reported_on_time() {
 async fn the_loss_of_a_blocking_guard_is_reported_on_time_inside_a_blocked_runtime() {
     assert_a_blocking_loss_is_on_time();
 }
+
+#[test]
+fn the_end_of_a_blocking_thread_releases_no_lock_of_a_closing_runtime() {
+    /// Keeps the runtime dropping its tasks until the blocking thread has dropped the guard.
+    struct Handshake(std::sync::mpsc::Sender<()>, std::sync::mpsc::Receiver<()>);
+
+    impl Drop for Handshake {
+        fn drop(&mut self) {
+            self.0.send(()).unwrap();
+            self.1.recv().unwrap();
+        }
+    }
+
+    let server = RedisServer::start();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let guard =
+        runtime.block_on(async { connect_to(&server).await.mutex("name").expiry(300 * SECOND).lock().await });
+    let (closing, is_closing) = std::sync::mpsc::channel();
+    let (dropped, is_dropped) = std::sync::mpsc::channel();
+    let handshake = Handshake(closing, is_dropped);
+    runtime.spawn(async move {
+        let _handshake = handshake;
+        std::future::pending::<()>().await;
+    });
+    runtime.spawn_blocking(move || {
+        is_closing.recv().unwrap();
+        drop(guard.unwrap());
+        dropped.send(()).unwrap();
+    });
+
+    // This joins the blocking thread.
+    drop(runtime);
+
+    assert!(server.get("name").is_some());
+}

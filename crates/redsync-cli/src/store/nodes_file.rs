@@ -207,7 +207,7 @@ impl Mistake {
             Some(Self::Variable)
         } else if has_setting(value) {
             Some(Self::SecondSetting)
-        } else if value.contains("://") || has_password_parameter(value) {
+        } else if has_address(value) {
             Some(Self::AppendedUrl)
         } else if value.contains(';') {
             Some(Self::SemicolonInValue)
@@ -219,7 +219,9 @@ impl Mistake {
     /// Checks a line with these `addresses`.
     fn in_nodes(line: &str, addresses: &[&str]) -> Option<Self> {
         let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-        if line.starts_with(';') && !addresses.is_empty() {
+        // `a; b` is a list, but `a ; b` is how a comment is written.
+        let ends_in_comment = (line.contains(" ;") || line.contains("\t;")) && addresses.len() > 1;
+        if ends_in_comment || (line.starts_with(';') && !addresses.is_empty()) {
             return Some(Self::SemicolonBeforeNode);
         }
         if line.ends_with('\'') {
@@ -231,7 +233,7 @@ impl Mistake {
             let (scheme, path) = address.split_once("://")?;
             if !scheme.eq_ignore_ascii_case("sqlite") {
                 None
-            } else if path.contains('$') {
+            } else if path.contains(['$', '`']) {
                 Some(Self::Variable)
             } else if has_setting(path) {
                 Some(Self::SecondSetting)
@@ -267,6 +269,12 @@ impl Mistake {
             Self::SemicolonBeforeNode => "begin a comment with #, or remove the semicolon to keep the node",
         }
     }
+}
+
+/// True if `text` seems to end in a URL or a connection string.
+fn has_address(text: &str) -> bool {
+    let has_parameter = text.split_once(',').is_some_and(|(_, rest)| rest.contains('='));
+    text.contains("://") || text.contains("unix:/") || has_parameter || has_password_parameter(text)
 }
 
 fn has_setting(text: &str) -> bool {
@@ -414,6 +422,10 @@ mod tests {
             ("REDSYNC_PREFIX=a:redis://b", Some(Mistake::AppendedUrl)),
             ("REDSYNC_PREFIX=a:;old", Some(Mistake::SemicolonInValue)),
             ("  ;redis://b", Some(Mistake::SemicolonBeforeNode)),
+            ("redis://b ; redis://c", Some(Mistake::SemicolonBeforeNode)),
+            ("sqlite:///srv/`hostname`.db", Some(Mistake::Variable)),
+            ("REDSYNC_PREFIX=a:b:6380,ssl=false", Some(Mistake::AppendedUrl)),
+            ("REDSYNC_PREFIX=a:unix:/run/redis", Some(Mistake::AppendedUrl)),
             ("REDSYNC_PREFIX={locks}:", None),
             ("REDSYNC_PREFIX='$a;b://'", None),
             ("REDSYNC_PREFIX=\"ann's app:\" # costs $5; ok", None),

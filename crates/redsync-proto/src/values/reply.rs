@@ -133,7 +133,12 @@ impl Holder {
         let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
         let is_token = self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_of_token);
 
-        !is_token || (lasts_long && random.len() < 16 && !may_be_short)
+        // `christopher.miller@example.com` is long enough, but a random text of that length has a digit or a capital.
+        let is_address = self.owner().is_some_and(is_domain)
+            && !random.bytes().any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
+        let is_short = random.len() < 16 && !may_be_short;
+
+        !is_token || (lasts_long && (is_short || is_address))
     }
 
     /// True if the token has redsync's form: hexadecimal digits and a label. Fewer digits than redsync draws

@@ -22,9 +22,11 @@ use crate::engine::renew::{Due, PendingLoss};
 use crate::engine::state::TokenState;
 use crate::events;
 use crate::protocol::Instant;
+use crate::runtime::closed::mark_dropping_thread;
 use crate::runtime::off_worker::run_off_worker;
 use crate::runtime::spare::{is_spare, spare_runtime};
 use crate::runtime::tasks::{Running, TaskCount};
+use crate::runtime::tasks::{is_refused_by_closing_runtime, spawn_on};
 use crate::sync::Mutex;
 
 /// The deadlines of all guards of one [`Redsync`](crate::Redsync), and the tasks that serve them.
@@ -89,7 +91,7 @@ impl Renewer {
         let task =
             Task { renewer: Arc::downgrade(self), wake_up, is_spare: is_spare(id), has_started: false };
         let handle = runtime.clone();
-        run_off_worker(runtime, move || drop(handle.spawn(task.run())));
+        run_off_worker(runtime, move || spawn_on(&handle, task.run()));
     }
 
     /// Schedules `guard` for its next deadline.
@@ -280,6 +282,11 @@ impl Drop for Task {
             let Some(index) = self.index_in(&deadlines) else { return };
             (deadlines.alarms.swap_remove(index), deadlines.alarms.is_empty())
         };
+        // The task has not ended by itself, because its alarm was still there.
+        if !is_refused_by_closing_runtime() {
+            mark_dropping_thread();
+        }
+
         if let Some(spare) = renewer.any(TokenState::is_on_thread).then(spare_runtime).flatten() {
             renewer.serve_in(spare);
         } else if self.has_started && is_last && renewer.guards() > 0 {

@@ -7,9 +7,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process;
 use std::sync::mpsc::{self, TryRecvError};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
 use crate::runtime::exit::{self, DeferredId};
 use crate::sys;
@@ -25,12 +26,22 @@ pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
         match &mut *closing {
             Some(known) if known.runtime.id() == current.id() => known.deferred.push(deferred),
             _ if will_wait_for_threads(&current) => {
-                *closing = Some(ClosingRuntime { runtime: current, deferred: vec![deferred] });
+                let process = process::id();
+                *closing = Some(ClosingRuntime { runtime: current, process, deferred: vec![deferred] });
                 HAS_CLOSING.set(true);
             }
             _ => {}
         }
     });
+}
+
+/// Call this when a runtime drops a task that it had accepted, and that nobody can abort. Only the thread that
+/// drops the runtime does that.
+///
+/// SAFETY RULE (protocol §8): a blocking thread can drop a guard while the runtime closes, but its own end says
+/// nothing about the other blocking threads.
+pub(crate) fn mark_dropping_thread() {
+    DROPS_RUNTIME.set(Handle::try_current().ok().map(|runtime| runtime.id()));
 }
 
 /// Does the deferred work of a runtime that this thread has dropped, if there is one. Blocks until it is done.
@@ -60,16 +71,28 @@ struct ThreadState(RefCell<Option<ClosingRuntime>>);
 
 struct ClosingRuntime {
     runtime: Handle,
+    /// A forked child inherits this value, but the work is its parent's.
+    process: u32,
     deferred: Vec<DeferredId>,
 }
 
 impl ThreadState {
     #[cold]
     fn finish(&self, waits: bool) {
+        let mut closing = self.0.borrow_mut();
+        if let Some(inherited) = closing.take_if(|closing| closing.process != process::id()) {
+            // A thread of the parent may have held the runtime's locks at the fork.
+            std::mem::forget(inherited);
+        }
+
         // While the pool is open, the runtime is still dropping tasks, and one of them has called redsync.
-        let closed = self.0.borrow_mut().take_if(|closing| is_pool_closed(&closing.runtime) == Some(true));
-        if let Some(closed) = closed {
-            HAS_CLOSING.set(false);
+        let closed = closing.take_if(|closing| is_pool_closed(&closing.runtime) == Some(true));
+        HAS_CLOSING.set(closing.is_some());
+        drop(closing);
+
+        if let Some(closed) = closed
+            && DROPS_RUNTIME.get() == Some(closed.runtime.id())
+        {
             exit::start_early(closed.deferred, waits);
         }
     }
@@ -86,4 +109,7 @@ thread_local! {
 
     /// Spares every other call the registration of a destructor.
     static HAS_CLOSING: Cell<bool> = const { Cell::new(false) };
+
+    /// The last runtime whose tasks this thread has dropped.
+    static DROPS_RUNTIME: Cell<Option<Id>> = const { Cell::new(None) };
 }

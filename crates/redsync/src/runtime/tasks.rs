@@ -57,9 +57,7 @@ impl TaskTracker {
     /// Runs `task` in the background. Drops it if there is no runtime.
     pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = self.runtime() {
-            let was_spawning = IS_SPAWNING.replace(true);
-            runtime.spawn(Running::begin(&self.tasks).during(task));
-            IS_SPAWNING.set(was_spawning);
+            spawn_on(&runtime, Running::begin(&self.tasks).during(task));
         }
     }
 
@@ -113,6 +111,13 @@ impl fmt::Debug for TaskTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TaskTracker({} tasks)", self.tasks.running.load(Ordering::Relaxed))
     }
+}
+
+/// Spawns `task` so that its destructor can call [`is_refused_by_closing_runtime`].
+pub(crate) fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
+    let was_spawning = IS_SPAWNING.replace(true);
+    runtime.spawn(task);
+    IS_SPAWNING.set(was_spawning);
 }
 
 /// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is closing, and

@@ -4,6 +4,7 @@
 //! On a busy connection, fenced acquisitions and extensions first try to join a batch; see `batch`.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::client::{Command, Effect, Reply};
 use super::connect::capabilities::Proof;
@@ -38,7 +39,7 @@ impl RedisNode {
             match found {
                 Ok(Found::Free) => Ok(Acquired::Granted(None)),
                 Ok(Found::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
-                    Ok(Acquired::Taken(holder_of(&holder, TimeLeft::Unknown)))
+                    Box::pin(self.taken_by(claim, &holder)).await
                 }
                 // If the token already has the lease, `SET NX` did not restart its expiry. The script does.
                 Ok(Found::Value(_) | Found::Unclear) => Box::pin(self.acquire_by_script(claim)).await,
@@ -53,6 +54,17 @@ impl RedisNode {
                 }
             }
         })
+    }
+
+    /// The answer to a `SET` that has found `value`. `SET` does not tell the key's TTL. If the value is too short
+    /// to be a token, only the TTL shows whether it is data that errors must not quote, so the script reads it.
+    async fn taken_by(&self, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
+        let holder = holder_of(value, TimeLeft::Unknown);
+        let if_long_lived = holder_of(value, TimeLeft::For(Duration::MAX));
+        if if_long_lived.seems_no_lock() && !holder.seems_no_lock() {
+            return self.acquire_by_script(claim).await;
+        }
+        Ok(Acquired::Taken(holder))
     }
 
     /// Sets the lease if the name is free, and reads the holder in the same round trip.
