@@ -39,6 +39,7 @@ pub struct Wait {
     delay: Option<Delay>,
     has_whole_first_try: bool,
     /// True if a job with a schedule has this from its client. Any wait that the program sets has false.
+    #[cfg_attr(not(feature = "schedule"), expect(dead_code, reason = "only a schedule's loop reads it"))]
     pub(crate) is_client_default: bool,
 }
 
