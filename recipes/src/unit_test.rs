@@ -1,4 +1,5 @@
-//! A unit test of your own code, without a server. The code takes a [`Redsync`], and the test passes one on `memory:`.
+//! A unit test of your own code, without a server. The code takes a [`Redsync`], and the test
+//! passes one on `memory:`.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,13 +14,19 @@ use redsync::{Error, Redsync};
 /// [`Error::Taken`] if the account stays locked for a second.
 pub async fn withdraw(locks: &Redsync, balance: &AtomicU64, amount: u64) -> Result<bool, Error> {
     let work = async {
-        let Some(rest) = balance.load(SeqCst).checked_sub(amount) else { return false };
+        let Some(rest) = balance.load(SeqCst).checked_sub(amount) else {
+            return false;
+        };
         // Stands for the round trip to a database.
         tokio::task::yield_now().await;
         balance.store(rest, SeqCst);
         true
     };
-    locks.mutex("lock:account").wait(Duration::from_secs(1)).run(work).await
+    locks
+        .mutex("lock:account")
+        .wait(Duration::from_secs(1))
+        .run(work)
+        .await
 }
 
 #[cfg(test)]
@@ -33,8 +40,10 @@ mod tests {
         let locks = Redsync::connect(["memory:"]).await?;
         let balance = AtomicU64::new(100);
 
-        let (first, second) =
-            tokio::try_join!(withdraw(&locks, &balance, 70), withdraw(&locks, &balance, 70))?;
+        let (first, second) = tokio::try_join!(
+            withdraw(&locks, &balance, 70),
+            withdraw(&locks, &balance, 70)
+        )?;
 
         assert_ne!(first, second);
         Ok(())
@@ -62,7 +71,10 @@ mod tests {
 
         let refused = withdraw(&locks, &AtomicU64::new(100), 70).await;
 
-        assert!(matches!(refused, Err(Error::NoQuorum { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(Error::NoQuorum { .. })),
+            "{refused:?}"
+        );
         Ok(())
     }
 }

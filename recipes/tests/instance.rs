@@ -16,9 +16,17 @@ pub(crate) struct Instance {
 
 impl Instance {
     pub(crate) fn start(command: &mut Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let output = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let errors = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
+        let errors = BufReader::new(child.stderr.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
         let lines = Arc::new(Mutex::new(Vec::new()));
         let printed = Arc::clone(&lines);
         thread::spawn(move || output.for_each(|line| printed.lock().unwrap().push(line)));
@@ -47,7 +55,9 @@ impl Instance {
     }
 
     pub(crate) fn await_success(&mut self) {
-        wait_until("the instance ends", DEADLINE, || self.child.try_wait().unwrap().is_some());
+        wait_until("the instance ends", DEADLINE, || {
+            self.child.try_wait().unwrap().is_some()
+        });
         assert_eq!(self.child.wait().unwrap().code(), Some(0));
     }
 }

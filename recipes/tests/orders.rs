@@ -1,6 +1,7 @@
 //! Two instances of the service under load. Each order goes to both at once.
 //!
-//! A trigger holds an instance's charge inside PostgreSQL, before the comparison of fences. So each fault hits a charge that is under way.
+//! A trigger holds an instance's charge inside PostgreSQL, before the comparison of fences. So each
+//! fault hits a charge that is under way.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -28,7 +29,9 @@ fn a_charge_counts_if_redis_dies_before_the_release_or_the_lock_is_lost() {
         thread::sleep(outage);
         let charges = shop.count("charges");
         shop.free_charge();
-        wait_until("the charge is written", DEADLINE, || shop.count("charges") > charges);
+        wait_until("the charge is written", DEADLINE, || {
+            shop.count("charges") > charges
+        });
         shop.redis.restart();
         shop.await_charges();
     }
@@ -43,7 +46,9 @@ fn the_late_charge_of_a_paused_instance_is_refused() {
 
     shop.hold_charge(0);
     shop.instances[0].signal(Signal::STOP);
-    wait_until("the other instance charges", DEADLINE, || shop.count("orders WHERE NOT paid") == 0);
+    wait_until("the other instance charges", DEADLINE, || {
+        shop.count("orders WHERE NOT paid") == 0
+    });
     shop.free_charge();
     shop.instances[0].signal(Signal::CONT);
     shop.await_charges();
@@ -62,7 +67,8 @@ fn after_sigterm_open_charges_finish_and_the_next_leader_waits_for_no_expiry() {
 }
 
 #[test]
-fn an_instance_starts_without_redis_answers_503_and_409_and_finishes_the_charge_of_a_client_that_has_gone() {
+fn an_instance_starts_without_redis_answers_503_and_409_and_finishes_the_charge_of_a_client_that_has_gone()
+ {
     let (redis, postgres) = (RedisServer::start(), PostgresServer::start());
     let mut session = prepare(&postgres);
     redis.kill();
@@ -74,8 +80,11 @@ fn an_instance_starts_without_redis_answers_503_and_409_and_finishes_the_charge_
 
     session.run("SELECT pg_advisory_lock(0);").unwrap();
     let mut gone = TcpStream::connect(&address).unwrap();
-    gone.write_all(b"POST /orders/1/charges/b HTTP/1.0\r\n\r\n").unwrap();
-    wait_until("the charge has the lock", DEADLINE, || redis.get("lock:orders:1").is_some());
+    gone.write_all(b"POST /orders/1/charges/b HTTP/1.0\r\n\r\n")
+        .unwrap();
+    wait_until("the charge has the lock", DEADLINE, || {
+        redis.get("lock:orders:1").is_some()
+    });
     drop(gone);
 
     assert_eq!(status(&charge("c")), "409");
@@ -91,8 +100,16 @@ fn prometheus_gets_the_series_of_redsync() {
 
     let page = http(&shop.load.addresses[0], "GET /metrics").unwrap();
 
-    for series in ["acquisitions_total", "wait_seconds", "hold_seconds", "node_seconds"] {
-        assert!(page.contains(&format!("\nredsync_{series}")), "no {series} in {page}");
+    for series in [
+        "acquisitions_total",
+        "wait_seconds",
+        "hold_seconds",
+        "node_seconds",
+    ] {
+        assert!(
+            page.contains(&format!("\nredsync_{series}")),
+            "no {series} in {page}"
+        );
     }
 }
 
@@ -103,8 +120,16 @@ fn prepare(postgres: &PostgresServer) -> PsqlSession {
     session
 }
 
-fn start(number: usize, redis: &RedisServer, postgres: &PostgresServer, expiry: Duration) -> Instance {
-    let database = format!("host={} user=postgres application_name={number}", postgres.dir().display());
+fn start(
+    number: usize,
+    redis: &RedisServer,
+    postgres: &PostgresServer,
+    expiry: Duration,
+) -> Instance {
+    let database = format!(
+        "host={} user=postgres application_name={number}",
+        postgres.dir().display()
+    );
     Instance::start(
         Command::new(env!("CARGO_BIN_EXE_orders"))
             .env("REDIS_URL", redis.url())
@@ -128,27 +153,46 @@ impl Shop {
         let (redis, postgres) = (RedisServer::start(), PostgresServer::start());
         let session = prepare(&postgres);
         let instances = [0, 1].map(|number| start(number, &redis, &postgres, expiry));
-        let addresses = instances.each_ref().map(|instance| instance.await_line("listens on "));
-        let load = Arc::new(Load { addresses, ..Load::default() });
-        let customers =
-            (0..8).map(|_| Arc::clone(&load)).map(|load| thread::spawn(move || load.run())).collect();
-        let mut shop = Self { instances, load, customers, session, redis, _postgres: postgres };
+        let addresses = instances
+            .each_ref()
+            .map(|instance| instance.await_line("listens on "));
+        let load = Arc::new(Load {
+            addresses,
+            ..Load::default()
+        });
+        let customers = (0..8)
+            .map(|_| Arc::clone(&load))
+            .map(|load| thread::spawn(move || load.run()))
+            .collect();
+        let mut shop = Self {
+            instances,
+            load,
+            customers,
+            session,
+            redis,
+            _postgres: postgres,
+        };
         shop.await_charges();
         shop
     }
 
     fn hold_charge(&mut self, instance: usize) {
-        self.session.run(&format!("SELECT pg_advisory_lock({instance});")).unwrap();
+        self.session
+            .run(&format!("SELECT pg_advisory_lock({instance});"))
+            .unwrap();
         wait_until("a charge is under way", DEADLINE, || {
             self.count("pg_locks WHERE locktype = 'advisory' AND NOT granted") > 0
         });
     }
 
     fn free_charge(&mut self) {
-        self.session.run("SELECT pg_advisory_unlock_all();").unwrap();
+        self.session
+            .run("SELECT pg_advisory_unlock_all();")
+            .unwrap();
     }
 
-    /// Sends SIGTERM to the leader in mid-charge, and returns the time until the next leader starts.
+    /// Sends SIGTERM to the leader in mid-charge, and returns the time until the next leader
+    /// starts.
     fn hand_over(&mut self) -> Duration {
         wait_until("one instance leads and the other waits", DEADLINE, || {
             self.redis.waiting("lock:orders:leader") > 0 && self.leader().is_some()
@@ -158,7 +202,9 @@ impl Shop {
         self.load.is_closed[leader].store(true, Relaxed);
         let began = Instant::now();
         self.instances[leader].signal(Signal::TERM);
-        wait_until("the other instance leads", DEADLINE, || self.leader() != Some(leader));
+        wait_until("the other instance leads", DEADLINE, || {
+            self.leader() != Some(leader)
+        });
         let took = began.elapsed();
         println!("the next leader starts {took:.1?} after SIGTERM");
         self.free_charge();
@@ -167,20 +213,32 @@ impl Shop {
         took
     }
 
-    /// Returns the instance with the latest term. Terms have equal length, so their text sorts them.
+    /// Returns the instance with the latest term. Terms have equal length, so their text sorts
+    /// them.
     fn leader(&self) -> Option<usize> {
-        let terms = (0..2)
-            .filter_map(|number| Some((self.instances[number].printed("leads in term ").pop()?, number)));
+        let terms = (0..2).filter_map(|number| {
+            Some((
+                self.instances[number].printed("leads in term ").pop()?,
+                number,
+            ))
+        });
         terms.max().map(|(_, number)| number)
     }
 
     fn await_charges(&mut self) {
         let before = self.count("charges");
-        wait_until("the service charges", DEADLINE, || self.count("charges") >= before + 40);
+        wait_until("the service charges", DEADLINE, || {
+            self.count("charges") >= before + 40
+        });
     }
 
     fn count(&mut self, rows: &str) -> u64 {
-        self.session.run(&format!("SELECT count(*) FROM {rows};")).unwrap().trim().parse().unwrap()
+        self.session
+            .run(&format!("SELECT count(*) FROM {rows};"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap()
     }
 
     /// Ends the load, and compares the answers with the database.
@@ -189,7 +247,10 @@ impl Shop {
         wait_until("all orders are answered", DEADLINE, || {
             self.customers.iter().all(JoinHandle::is_finished)
         });
-        let twice = self.session.run("SELECT order_id FROM charges GROUP BY 1 HAVING count(*) > 1;").unwrap();
+        let twice = self
+            .session
+            .run("SELECT order_id FROM charges GROUP BY 1 HAVING count(*) > 1;")
+            .unwrap();
         assert_eq!(twice, "", "orders that were charged twice");
         let charges = self.session.run("SELECT request FROM charges;").unwrap();
         let failed = self.load.failed.lock().unwrap();
@@ -199,15 +260,25 @@ impl Shop {
             "a charge was reported as failed"
         );
         let orders = self.load.orders.load(Relaxed);
-        assert_eq!(charges.lines().count() as u64, orders, "each order has a charge");
-        println!("{orders} orders, each charged once; {} requests failed and charged nothing", failed.len());
+        assert_eq!(
+            charges.lines().count() as u64,
+            orders,
+            "each order has a charge"
+        );
+        println!(
+            "{orders} orders, each charged once; {} requests failed and charged nothing",
+            failed.len()
+        );
     }
 }
 
 impl Drop for Shop {
     fn drop(&mut self) {
         self.load.is_ending.store(true, Relaxed);
-        self.load.is_closed.iter().for_each(|closed| closed.store(true, Relaxed));
+        self.load
+            .is_closed
+            .iter()
+            .for_each(|closed| closed.store(true, Relaxed));
     }
 }
 
@@ -238,7 +309,10 @@ impl Load {
     fn pay(&self, order: u64, instance: usize) {
         for attempt in (0..).take_while(|_| !self.is_closed[instance].load(Relaxed)) {
             let request = format!("{order}-{instance}-{attempt}");
-            let answer = http(&self.addresses[instance], &format!("POST /orders/{order}/charges/{request}"));
+            let answer = http(
+                &self.addresses[instance],
+                &format!("POST /orders/{order}/charges/{request}"),
+            );
             match answer.as_deref().map_or("none", status) {
                 "200" => return,
                 "500" => {}

@@ -1,5 +1,5 @@
-//! The baseline of a pair: redsync's commands through the bare redis crate, without tokens, deadlines or
-//! validity.
+//! The baseline of a pair: redsync's commands through the bare redis crate, without tokens,
+//! deadlines or validity.
 
 use std::sync::Arc;
 
@@ -25,24 +25,39 @@ impl Bare {
         let mut connections = Vec::new();
         for url in urls {
             let client = redis::Client::open(format!("{url}?protocol=resp3"))?;
-            let tcp = client.get_connection_info().tcp_settings().clone().set_nodelay(true);
+            let tcp = client
+                .get_connection_info()
+                .tcp_settings()
+                .clone()
+                .set_nodelay(true);
             let info = client.get_connection_info().clone().set_tcp_settings(tcp);
             // Without the crate's timer around each command, to be as fast as possible.
             let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
             let client = redis::Client::open(info)?;
-            let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+            let mut connection = client
+                .get_multiplexed_async_connection_with_config(&config)
+                .await?;
             release.load_async(&mut connection).await?;
             connections.push(connection);
         }
-        Ok(Self { connections, release: release.get_hash().into() })
+        Ok(Self {
+            connections,
+            release: release.get_hash().into(),
+        })
     }
 
     /// Sends one pair to all servers at once, and waits for all answers.
     pub(crate) async fn pair(&self, name: &str) -> redis::RedisResult<()> {
-        // As long as redsync's tokens. The same for all tasks, because each task has its own lock name.
+        // As long as redsync's tokens. The same for all tasks, because each task has its own lock
+        // name.
         let token = "0123456789abcdef0123456789abcdef01234567@bench:12345";
         let mut set = redis::cmd("SET");
-        set.arg(name).arg(token).arg("NX").arg("GET").arg("PX").arg(8000);
+        set.arg(name)
+            .arg(token)
+            .arg("NX")
+            .arg("GET")
+            .arg("PX")
+            .arg(8000);
         self.everywhere(&set).await?;
         let mut release = redis::cmd("EVALSHA");
         release.arg(&*self.release).arg(1).arg(name).arg(token);

@@ -32,18 +32,26 @@ pub(crate) struct RedsyncCommand {
 
 /// Runs the measurement and prints a row for each command.
 pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report.begin("command", "`redsync run x -- true` beside `flock FILE true`")?;
+    report.begin(
+        "command",
+        "`redsync run x -- true` beside `flock FILE true`",
+    )?;
     let server = RedisServer::start();
     let run = |nodes: &[String]| -> Result<Command, Box<dyn Error>> {
         let mut command = options.redsync.on(nodes)?;
         // The embedded store is below this directory, which goes with the server.
-        command.env("XDG_STATE_HOME", server.dir()).args(["run", "x", "--", "true"]);
+        command
+            .env("XDG_STATE_HOME", server.dir())
+            .args(["run", "x", "--", "true"]);
         Ok(command)
     };
     let mut flock = Command::new("flock");
     flock.arg(server.dir().join("flock")).arg("true");
-    let mut commands =
-        [("embedded store", run(&[])?), ("one server", run(&[server.url()])?), ("flock", flock)];
+    let mut commands = [
+        ("embedded store", run(&[])?),
+        ("one server", run(&[server.url()])?),
+        ("flock", flock),
+    ];
     let mut times = [const { Vec::new() }; 3];
     // The first turn only warms up.
     for turn in 0..=options.times {
@@ -75,13 +83,19 @@ impl RedsyncCommand {
             None => std::env::current_exe()?.with_file_name("redsync"),
         };
         if !path.exists() {
-            return Err(format!("there is no {}; build the package redsync-cli", path.display()).into());
+            return Err(format!(
+                "there is no {}; build the package redsync-cli",
+                path.display()
+            )
+            .into());
         }
         let mut command = Command::new(path);
         match nodes {
             [] => command.env_remove("REDSYNC_NODES"),
             // Without the restart guard, because the servers have just started.
-            _ => command.env("REDSYNC_NODES", nodes.join(",")).env("REDSYNC_RESTART_GUARD", "off"),
+            _ => command
+                .env("REDSYNC_NODES", nodes.join(","))
+                .env("REDSYNC_RESTART_GUARD", "off"),
         };
         Ok(command)
     }

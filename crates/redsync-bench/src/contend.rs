@@ -1,5 +1,5 @@
-//! Many callers that want one lock: the gap between two holders, the time that callers wait, and how evenly
-//! they share the lock.
+//! Many callers that want one lock: the gap between two holders, the time that callers wait, and
+//! how evenly they share the lock.
 
 use std::error::Error;
 use std::future::Future;
@@ -82,19 +82,33 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     let mut overlaps = 0;
     for &nodes in &options.nodes {
         let servers = servers(nodes);
-        let relay = (options.delay > 0).then(|| Relay::start(&servers, options.delay)).transpose()?;
+        let relay = (options.delay > 0)
+            .then(|| Relay::start(&servers, options.delay))
+            .transpose()?;
         let urls: Vec<String> = match &relay {
-            Some(relay) => relay.addresses().iter().map(|address| format!("redis://{address}")).collect(),
+            Some(relay) => relay
+                .addresses()
+                .iter()
+                .map(|address| format!("redis://{address}"))
+                .collect(),
             None => servers.iter().map(RedisServer::url).collect(),
         };
         for &hold in &options.hold {
             for &waiters in &options.waiters {
                 let hold = Duration::from_millis(hold);
-                let rounds =
-                    if hold.is_zero() { options.acquisitions.max(FLOOR_ROUNDS) } else { FLOOR_ROUNDS };
+                let rounds = if hold.is_zero() {
+                    options.acquisitions.max(FLOOR_ROUNDS)
+                } else {
+                    FLOOR_ROUNDS
+                };
                 let floor = publish_to_push(&urls, rounds, hold).await?;
                 for &contestant in &options.contestants {
-                    let row = Row { delay: options.delay, waiters, hold, contestant };
+                    let row = Row {
+                        delay: options.delay,
+                        waiters,
+                        hold,
+                        contestant,
+                    };
                     let figures = contend(options, &servers, &urls, &row).await?;
                     overlaps += figures.overlaps;
                     print(report, nodes, &row, &figures, &floor)?;
@@ -128,8 +142,8 @@ fn print(
         Contestant::Rslock => "rslock",
     };
     let floor_p50 = micros(&floor.times(), 0.5);
-    // The wait of the last caller in a perfect queue: each caller holds the lock once, with a gap between two
-    // holders.
+    // The wait of the last caller in a perfect queue: each caller holds the lock once, with a gap
+    // between two holders.
     let ideal = row.waiters as f64 * (figures.hold.mean() + figures.gap.mean()) / 1e3;
     report.row(&[
         ("delay_ms", json!(row.delay)),
@@ -141,7 +155,10 @@ fn print(
         ("gap_p50_us", json!(micros(&figures.gap, 0.5))),
         ("gap_ratio", json!(micros(&figures.gap, 0.5) / floor_p50)),
         ("gap_p99_us", json!(micros(&figures.gap, 0.99))),
-        ("locks_per_second", json!(figures.acquisitions as f64 / figures.took.as_secs_f64())),
+        (
+            "locks_per_second",
+            json!(figures.acquisitions as f64 / figures.took.as_secs_f64()),
+        ),
         ("wait_p50_ms", json!(micros(&figures.wait, 0.5) / 1e3)),
         ("wait_p99_ms", json!(micros(&figures.wait, 0.99) / 1e3)),
         ("wait_max_ms", json!(micros(&figures.wait, 1.0) / 1e3)),
@@ -162,7 +179,10 @@ async fn contend(
 ) -> Result<Figures, Box<dyn Error>> {
     let clients = options.clients.min(row.waiters);
     let rounds = options.acquisitions.div_ceil(row.waiters).max(1);
-    let course = Arc::new(Course::new(row.waiters as u64, (rounds * row.waiters) as u64));
+    let course = Arc::new(Course::new(
+        row.waiters as u64,
+        (rounds * row.waiters) as u64,
+    ));
     let mut redsyncs = Vec::new();
     for _ in 0..clients {
         // Without the restart guard, because the servers have just started.
@@ -177,7 +197,10 @@ async fn contend(
     let tasks: Vec<_> = (0..row.waiters)
         .map(|number| {
             let course = Arc::clone(&course);
-            let (redsync, manager) = (redsyncs[number % clients].clone(), managers[number % clients].clone());
+            let (redsync, manager) = (
+                redsyncs[number % clients].clone(),
+                managers[number % clients].clone(),
+            );
             let contestant = row.contestant;
             tokio::spawn(async move {
                 match contestant {
@@ -202,9 +225,16 @@ async fn contend(
                         .await;
                     }
                     Contestant::Rslock => {
-                        let acquire =
-                            async || manager.acquire_no_guard(b"contended".as_slice(), EXPIRY).await.ok();
-                        run(&course, hold, acquire, async |lock| manager.unlock(&lock).await).await;
+                        let acquire = async || {
+                            manager
+                                .acquire_no_guard(b"contended".as_slice(), EXPIRY)
+                                .await
+                                .ok()
+                        };
+                        run(&course, hold, acquire, async |lock| {
+                            manager.unlock(&lock).await
+                        })
+                        .await;
                     }
                 }
             })
@@ -212,12 +242,21 @@ async fn contend(
         .collect();
     let end = begun + Duration::from_secs(options.seconds);
     let mut counted_from = 0;
-    // Counts commands only after as many acquisitions as there are callers, when the load is steady. If each
-    // caller has a single turn, counts all commands.
-    if rounds > 1 && tokio::time::timeout_at(end.into(), course.is_steady.notified()).await.is_ok() {
-        (counts, counted_from) = (Counts::of(servers), course.acquisitions.load(Ordering::Relaxed));
+    // Counts commands only after as many acquisitions as there are callers, when the load is
+    // steady. If each caller has a single turn, counts all commands.
+    if rounds > 1
+        && tokio::time::timeout_at(end.into(), course.is_steady.notified())
+            .await
+            .is_ok()
+    {
+        (counts, counted_from) = (
+            Counts::of(servers),
+            course.acquisitions.load(Ordering::Relaxed),
+        );
     }
-    let is_cut_short = tokio::time::timeout_at(end.into(), course.over.notified()).await.is_err();
+    let is_cut_short = tokio::time::timeout_at(end.into(), course.over.notified())
+        .await
+        .is_err();
     let (took, commands) = (begun.elapsed(), Counts::of(servers).since(&counts));
     course.is_over.store(true, Ordering::Relaxed);
     let acquisitions = course.acquisitions.load(Ordering::Relaxed);
@@ -225,8 +264,13 @@ async fn contend(
         task.abort();
     }
     drop(join_all(tasks).await);
-    let mut had: Vec<f64> =
-        course.had.lock().unwrap_or_else(PoisonError::into_inner).values().map(|&had| had as f64).collect();
+    let mut had: Vec<f64> = course
+        .had
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .values()
+        .map(|&had| had as f64)
+        .collect();
     had.resize(row.waiters, 0.0);
     for redsync in &redsyncs {
         redsync.drain(Duration::from_secs(10)).await;
@@ -245,7 +289,9 @@ async fn contend(
         acquisitions,
         took,
         jain: jain(&had),
-        commands: commands as f64 / (acquisitions - counted_from).max(1) as f64 / servers.len() as f64,
+        commands: commands as f64
+            / (acquisitions - counted_from).max(1) as f64
+            / servers.len() as f64,
         overlaps: course.overlaps.load(Ordering::Relaxed),
         is_cut_short,
     })
@@ -292,7 +338,11 @@ impl Course {
             overlaps: AtomicU64::new(0),
             released_at: AtomicU64::new(0),
             held_since: AtomicU64::new(0),
-            times: Mutex::new(Times { gap: histogram(), wait: histogram(), hold: histogram() }),
+            times: Mutex::new(Times {
+                gap: histogram(),
+                wait: histogram(),
+                hold: histogram(),
+            }),
             had: Mutex::default(),
             callers: AtomicU64::new(0),
         }
@@ -317,7 +367,12 @@ impl Course {
             times.wait.saturating_record(now.saturating_sub(asked));
         }
         self.held_since.store(now, Ordering::SeqCst);
-        *self.had.lock().unwrap_or_else(PoisonError::into_inner).entry(caller).or_default() += 1;
+        *self
+            .had
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(caller)
+            .or_default() += 1;
         let acquisitions = self.acquisitions.fetch_add(1, Ordering::Relaxed) + 1;
         if acquisitions == self.waiters {
             self.is_steady.notify_one();
@@ -332,7 +387,11 @@ impl Course {
         self.is_held.store(false, Ordering::SeqCst);
         let now = self.now();
         let held = now.saturating_sub(self.held_since.load(Ordering::SeqCst));
-        self.times.lock().unwrap_or_else(PoisonError::into_inner).hold.saturating_record(held);
+        self.times
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .hold
+            .saturating_record(held);
         self.released_at.store(self.now(), Ordering::SeqCst);
     }
 }
@@ -368,10 +427,20 @@ struct Counts {
 
 impl Counts {
     fn of(servers: &[RedisServer]) -> Self {
-        servers.iter().fold(Self { all: 0, published: 0 }, |sum, server| {
-            let [evalsha, eval, set, publish] = server.command_counts(["evalsha", "eval", "set", "publish"]);
-            Self { all: sum.all + evalsha + eval + set, published: sum.published + publish }
-        })
+        servers.iter().fold(
+            Self {
+                all: 0,
+                published: 0,
+            },
+            |sum, server| {
+                let [evalsha, eval, set, publish] =
+                    server.command_counts(["evalsha", "eval", "set", "publish"]);
+                Self {
+                    all: sum.all + evalsha + eval + set,
+                    published: sum.published + publish,
+                }
+            },
+        )
     }
 
     /// The number of commands that clients have sent since `earlier`.
@@ -383,7 +452,11 @@ impl Counts {
 /// Jain's fairness index: 1 if all callers had the same share, 1/n if one caller had everything.
 fn jain(had: &[f64]) -> f64 {
     let (sum, squares): (f64, f64) = (had.iter().sum(), had.iter().map(|had| had * had).sum());
-    if squares == 0.0 { 0.0 } else { sum * sum / (had.len() as f64 * squares) }
+    if squares == 0.0 {
+        0.0
+    } else {
+        sum * sum / (had.len() as f64 * squares)
+    }
 }
 
 fn micros(times: &Histogram<u64>, quantile: f64) -> f64 {

@@ -31,36 +31,57 @@ enum Client {
 impl Contestant {
     /// redsync by `lock` and `unlock`.
     pub(crate) fn redsync(name: &str, redsync: &Redsync) -> Self {
-        Self { name: name.into(), client: Client::Redsync(redsync.clone()) }
+        Self {
+            name: name.into(),
+            client: Client::Redsync(redsync.clone()),
+        }
     }
 
     /// redsync by `Mutex::run`.
     pub(crate) fn run(redsync: &Redsync) -> Self {
-        Self { name: "redsync".into(), client: Client::Run(redsync.clone()) }
+        Self {
+            name: "redsync".into(),
+            client: Client::Run(redsync.clone()),
+        }
     }
 
     /// redsync with a guard that is dropped, so that the caller does not wait for the release.
     pub(crate) fn dropped(redsync: &Redsync) -> Self {
-        Self { name: "dropped guard".into(), client: Client::Dropped(redsync.clone()) }
+        Self {
+            name: "dropped guard".into(),
+            client: Client::Dropped(redsync.clone()),
+        }
     }
 
     pub(crate) fn fenced(name: &str, redsync: &Redsync) -> Self {
-        Self { name: name.into(), client: Client::Fenced(redsync.clone()) }
+        Self {
+            name: name.into(),
+            client: Client::Fenced(redsync.clone()),
+        }
     }
 
     /// The crate rslock.
     pub(crate) fn rslock(urls: &[String]) -> Self {
-        Self { name: "rslock".into(), client: Client::Rslock(rslock_manager(urls)) }
+        Self {
+            name: "rslock".into(),
+            client: Client::Rslock(rslock_manager(urls)),
+        }
     }
 
     /// The baseline: redsync's commands through the bare redis crate.
     pub(crate) async fn floor(urls: &[String]) -> redis::RedisResult<Self> {
-        Ok(Self { name: "floor".into(), client: Client::Bare(Bare::connect(urls).await?) })
+        Ok(Self {
+            name: "floor".into(),
+            client: Client::Bare(Bare::connect(urls).await?),
+        })
     }
 
     /// A library of another language.
     pub(crate) fn driver(name: &str, driver: Driver) -> Self {
-        Self { name: name.into(), client: Client::Driver(driver) }
+        Self {
+            name: name.into(),
+            client: Client::Driver(driver),
+        }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -78,12 +99,14 @@ impl Contestant {
         let (begun, spent) = (Instant::now(), cpu_time());
         let running = (0..load.tasks).map(|task| {
             let prefix = self.name.clone();
-            let names = load.names_of(task).map(move |number| format!("{prefix}:{number}"));
+            let names = load
+                .names_of(task)
+                .map(move |number| format!("{prefix}:{number}"));
             tokio::spawn(self.client.clone().repeat(names, begun + load.length))
         });
         let tasks = join_all(running).await;
-        // Releases and late replies in the background count for this round, and must not slow down the next
-        // one.
+        // Releases and late replies in the background count for this round, and must not slow down
+        // the next one.
         if let Client::Run(redsync) | Client::Dropped(redsync) = &self.client
             && !redsync.drain(EXPIRY).await
         {
@@ -118,8 +141,13 @@ impl Contestant {
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 impl Client {
-    /// Locks and unlocks the names, one after the other, until `end`. Returns the time of each pair.
-    async fn repeat(self, names: impl Iterator<Item = String>, end: Instant) -> Vec<Outcome<Duration>> {
+    /// Locks and unlocks the names, one after the other, until `end`. Returns the time of each
+    /// pair.
+    async fn repeat(
+        self,
+        names: impl Iterator<Item = String>,
+        end: Instant,
+    ) -> Vec<Outcome<Duration>> {
         let (mut pairs, mut begun) = (Vec::new(), Instant::now());
         for name in names {
             let outcome = self.pair(&name).await;

@@ -1,8 +1,8 @@
-//! Instructions and allocations of a pair, beside the floor's. No other work on the machine changes them
-//! much, so CI holds them.
+//! Instructions and allocations of a pair, beside the floor's. No other work on the machine changes
+//! them much, so CI holds them.
 //!
-//! This program runs itself under callgrind twice, with different numbers of pairs. The difference leaves out
-//! the start and the end.
+//! This program runs itself under callgrind twice, with different numbers of pairs. The difference
+//! leaves out the start and the end.
 
 use std::error::Error;
 use std::process::Command;
@@ -35,14 +35,29 @@ pub(crate) struct Counted {
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     succeed(Command::new("valgrind").arg("--version"))
         .map_err(|_| "valgrind is missing: apt-get install valgrind")?;
-    report.begin("cost", "instructions and allocations of a pair, beside the bare redis crate")?;
+    report.begin(
+        "cost",
+        "instructions and allocations of a pair, beside the bare redis crate",
+    )?;
     let (servers, mut worst) = (servers(3), 0.0_f64);
     // Waits for the restart guard.
-    Redsync::connect(servers.iter().map(RedisServer::url)).await?.mutex("x").lock().await?.unlock().await?;
+    Redsync::connect(servers.iter().map(RedisServer::url))
+        .await?
+        .mutex("x")
+        .lock()
+        .await?
+        .unlock()
+        .await?;
     for nodes in [1, 3] {
-        let (ours, floor) =
-            (of_a_pair("redsync", &servers[..nodes])?, of_a_pair("floor", &servers[..nodes])?);
-        for ((what, ours), floor) in ["instructions", "allocations"].into_iter().zip(ours).zip(floor) {
+        let (ours, floor) = (
+            of_a_pair("redsync", &servers[..nodes])?,
+            of_a_pair("floor", &servers[..nodes])?,
+        );
+        for ((what, ours), floor) in ["instructions", "allocations"]
+            .into_iter()
+            .zip(ours)
+            .zip(floor)
+        {
             worst = worst.max(ours / floor);
             report.row(&[
                 ("nodes", json!(nodes)),
@@ -62,28 +77,53 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 }
 
 fn of_a_pair(contestant: &str, servers: &[RedisServer]) -> Result<[f64; 2], Box<dyn Error>> {
-    let (few, many) = (count(contestant, 200, servers)?, count(contestant, 200 + PAIRS, servers)?);
+    let (few, many) = (
+        count(contestant, 200, servers)?,
+        count(contestant, 200 + PAIRS, servers)?,
+    );
     match [0, 1].map(|at| (many[at] - few[at]) / f64::from(PAIRS)) {
         cost if cost.iter().all(|number| *number >= 1.0) => Ok(cost),
-        _ => Err("callgrind finds no allocations; build with --profile bench, which keeps symbols".into()),
+        _ => Err(
+            "callgrind finds no allocations; build with --profile bench, which keeps symbols"
+                .into(),
+        ),
     }
 }
 
 /// Returns the instructions and allocations of a whole run.
-fn count(contestant: &str, pairs: u32, servers: &[RedisServer]) -> Result<[f64; 2], Box<dyn Error>> {
+fn count(
+    contestant: &str,
+    pairs: u32,
+    servers: &[RedisServer],
+) -> Result<[f64; 2], Box<dyn Error>> {
     let profile = servers[0].dir().join("callgrind");
     succeed(
         Command::new("valgrind")
             .args(["--tool=callgrind", "--compress-strings=no"])
             .arg(format!("--callgrind-out-file={}", profile.display()))
             .arg(env::current_exe()?)
-            .args(["--runtime", "current", "counted", contestant, &pairs.to_string()])
+            .args([
+                "--runtime",
+                "current",
+                "counted",
+                contestant,
+                &pairs.to_string(),
+            ])
             .args(servers.iter().map(RedisServer::url)),
     )?;
     let (mut instructions, mut allocations, mut callee) = (0.0, 0.0, "");
     let profile = fs::read_to_string(profile)?;
-    for (key, value) in profile.lines().filter_map(|line| line.split_once(['=', ':'])) {
-        let number = || value.split_whitespace().next().unwrap_or_default().parse::<f64>();
+    for (key, value) in profile
+        .lines()
+        .filter_map(|line| line.split_once(['=', ':']))
+    {
+        let number = || {
+            value
+                .split_whitespace()
+                .next()
+                .unwrap_or_default()
+                .parse::<f64>()
+        };
         match key {
             "totals" => instructions = number()?,
             "cfn" => callee = value,
@@ -96,7 +136,10 @@ fn count(contestant: &str, pairs: u32, servers: &[RedisServer]) -> Result<[f64; 
 
 impl Counted {
     pub(crate) async fn run(&self) -> Result<(), Box<dyn Error>> {
-        let (redsync, bare) = (Redsync::connect(&self.urls).await?, Bare::connect(&self.urls).await?);
+        let (redsync, bare) = (
+            Redsync::connect(&self.urls).await?,
+            Bare::connect(&self.urls).await?,
+        );
         let (is_floor, pairs) = (self.contestant == "floor", self.pairs);
         let task = tokio::spawn(async move {
             for _ in 0..pairs {
@@ -114,5 +157,11 @@ impl Counted {
 const PAIRS: u32 = 2_000;
 
 /// The functions by which Rust calls mimalloc, or the C library's allocator.
-const ALLOCATING: [&str; 6] =
-    ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned", "malloc", "calloc", "realloc"];
+const ALLOCATING: [&str; 6] = [
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+    "malloc",
+    "calloc",
+    "realloc",
+];

@@ -18,7 +18,10 @@ pub(crate) struct Driver {
 impl Driver {
     pub(crate) fn new(program: &[&str], servers: &[RedisServer]) -> Self {
         let program = program.iter().map(|&word| word.to_owned()).collect();
-        Self { program, addresses: servers.iter().map(RedisServer::address).collect() }
+        Self {
+            program,
+            addresses: servers.iter().map(RedisServer::address).collect(),
+        }
     }
 
     /// Blocks the thread until the program ends. Nothing else runs meanwhile.
@@ -27,7 +30,11 @@ impl Driver {
         let output = Command::new("timeout")
             .arg((load.length * 3).as_secs().max(20).to_string())
             .args(&self.program)
-            .args([load.tasks.to_string(), load.length.as_secs_f64().to_string(), load.names.to_string()])
+            .args([
+                load.tasks.to_string(),
+                load.length.as_secs_f64().to_string(),
+                load.names.to_string(),
+            ])
             .args(&self.addresses)
             .output()?;
         if !output.status.success() {
@@ -35,7 +42,11 @@ impl Driver {
             return Err(format!("{}: {}: {message}", self.program.join(" "), output.status).into());
         }
         let figures: Value = serde_json::from_slice(&output.stdout)?;
-        let figure = |key: &str| figures[key].as_f64().ok_or_else(|| format!("no {key} in {figures}"));
+        let figure = |key: &str| {
+            figures[key]
+                .as_f64()
+                .ok_or_else(|| format!("no {key} in {figures}"))
+        };
         Ok(Round {
             pairs_per_second: figure("pairs")? / figure("seconds")?,
             p50_us: figure("p50_us")?,

@@ -24,7 +24,10 @@ pub(crate) struct Options {
 
 /// Runs the measurement and prints a row for each fault.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report.begin("faulty", "pairs with faulty nodes, beside pairs on healthy nodes")?;
+    report.begin(
+        "faulty",
+        "pairs with faulty nodes, beside pairs on healthy nodes",
+    )?;
     let servers = servers(5);
     let hang = Proxy::black_hole;
     let delay = |proxy: &Proxy| proxy.delay(Duration::from_millis(20));
@@ -34,13 +37,22 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         faulty("1 down", &servers[..3], 1, Proxy::refuse).await?,
         faulty("healthy", &servers[..3], 0, hang).await?,
     ];
-    let five = [faulty("2 hung", &servers, 2, hang).await?, faulty("healthy", &servers, 0, hang).await?];
+    let five = [
+        faulty("2 hung", &servers, 2, hang).await?,
+        faulty("healthy", &servers, 0, hang).await?,
+    ];
     for (nodes, setups) in [(3, &three[..]), (5, &five[..])] {
         let contestants: Vec<_> = setups.iter().map(|(contestant, _)| contestant).collect();
         for &tasks in &options.tasks {
             let cells = [("nodes", json!(nodes)), ("tasks", json!(tasks))];
-            let contest = Contest { servers: &servers[..nodes], contestants: &contestants };
-            options.rounds.compare(report, &cells, contest, tasks, tasks).await?;
+            let contest = Contest {
+                servers: &servers[..nodes],
+                contestants: &contestants,
+            };
+            options
+                .rounds
+                .compare(report, &cells, contest, tasks, tasks)
+                .await?;
         }
     }
     Ok(())
@@ -55,7 +67,10 @@ async fn faulty(
 ) -> Result<(Contestant, Vec<Proxy>), Box<dyn Error>> {
     let (healthy, faulty) = servers.split_at(servers.len() - many);
     let proxies: Vec<_> = faulty.iter().map(Proxy::before).collect();
-    let urls = healthy.iter().map(RedisServer::url).chain(proxies.iter().map(Proxy::url));
+    let urls = healthy
+        .iter()
+        .map(RedisServer::url)
+        .chain(proxies.iter().map(Proxy::url));
     let redsync = Redsync::connect(urls).await?;
     proxies.iter().for_each(fault);
     Ok((Contestant::redsync(name, &redsync), proxies))

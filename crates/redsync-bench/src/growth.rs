@@ -37,21 +37,32 @@ enum Work {
 
 /// Runs the measurement and prints a row for each kind of work. Fails if one grows too fast.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report.begin("growth", "processor time of the client for ten times the work")?;
+    report.begin(
+        "growth",
+        "processor time of the client for ten times the work",
+    )?;
     let servers = servers(options.nodes);
-    let redsync =
-        Redsync::builder().restart_guard(false).urls(servers.iter().map(RedisServer::url)).build()?;
+    let redsync = Redsync::builder()
+        .restart_guard(false)
+        .urls(servers.iter().map(RedisServer::url))
+        .build()?;
     redsync.check_nodes().await?;
     let mut too_steep = Vec::new();
     for (what, work, size) in [
         ("free names", Work::FreeNames, options.size),
         ("names, the first taken", Work::FirstNameTaken, options.size),
-        ("names, the middle one taken", Work::MiddleNameTaken, options.size),
+        (
+            "names, the middle one taken",
+            Work::MiddleNameTaken,
+            options.size,
+        ),
         ("waiters", Work::Waiters, options.size),
         ("permits", Work::Permits, PERMITS),
     ] {
         let small = work.median(&redsync, size, options.runs).await?;
-        let large = work.median(&redsync, size.saturating_mul(10), options.runs).await?;
+        let large = work
+            .median(&redsync, size.saturating_mul(10), options.runs)
+            .await?;
         let growth = large.div_duration_f64(small);
         report.row(&[
             ("work", json!(what)),
@@ -64,14 +75,21 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     }
     match too_steep.is_empty() {
         true => Ok(()),
-        false => {
-            Err(format!("the time grows more than {MOST_GROWTH}-fold for: {}", too_steep.join("; ")).into())
-        }
+        false => Err(format!(
+            "the time grows more than {MOST_GROWTH}-fold for: {}",
+            too_steep.join("; ")
+        )
+        .into()),
     }
 }
 
 impl Work {
-    async fn median(self, redsync: &Redsync, size: u32, runs: u32) -> Result<Duration, Box<dyn Error>> {
+    async fn median(
+        self,
+        redsync: &Redsync,
+        size: u32,
+        runs: u32,
+    ) -> Result<Duration, Box<dyn Error>> {
         let mut times = Vec::new();
         for _ in 0..runs {
             let before = cpu_time();
@@ -98,7 +116,9 @@ impl Work {
                 }
             }
             Self::Permits => {
-                let semaphore = redsync.semaphore(format!("slots:{size}"), size).expiry(EXPIRY);
+                let semaphore = redsync
+                    .semaphore(format!("slots:{size}"), size)
+                    .expiry(EXPIRY);
                 callers.spawn(async move { semaphore.acquire_many(size).await?.release().await });
             }
             Self::FreeNames | Self::FirstNameTaken | Self::MiddleNameTaken => {
@@ -110,7 +130,11 @@ impl Work {
             tokio::time::sleep(TAKEN_FOR).await;
             taken.unlock().await?;
         }
-        Ok(callers.join_all().await.into_iter().collect::<Result<(), _>>()?)
+        Ok(callers
+            .join_all()
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?)
     }
 }
 

@@ -47,7 +47,10 @@ struct Figures {
 
 /// Runs the measurement and prints the results.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report.begin("hold", "many guards at once; processor time as a share of one core")?;
+    report.begin(
+        "hold",
+        "many guards at once; processor time as a share of one core",
+    )?;
     let figures = hold(options, &servers(options.nodes)).await?;
     report.row(&[
         ("guards", json!(options.guards)),
@@ -80,7 +83,9 @@ async fn hold(options: &Options, servers: &[RedisServer]) -> Result<Figures, Box
     let guards: Vec<Guard> = stream::iter(0..options.guards)
         .map(|number| {
             let lost = Arc::clone(&lost);
-            let mutex = redsync.mutex(format!("hold:{number}")).expiry(Duration::from_secs(options.expiry));
+            let mutex = redsync
+                .mutex(format!("hold:{number}"))
+                .expiry(Duration::from_secs(options.expiry));
             let mutex = mutex.on_lost(move |_| _ = lost.fetch_add(1, Ordering::Relaxed));
             async move { mutex.lock().await }
         })
@@ -95,10 +100,14 @@ async fn hold(options: &Options, servers: &[RedisServer]) -> Result<Figures, Box
     let seconds = begun.elapsed().as_secs_f64();
     let client_cpu = (cpu_time() - cpu).as_secs_f64() / seconds;
     let server_cpu = (cpu_of(servers) - server_cpu) / seconds / servers.len() as f64;
-    let renewals_per_second = (extensions_on(servers) - renewals) as f64 / seconds / servers.len() as f64;
+    let renewals_per_second =
+        (extensions_on(servers) - renewals) as f64 / seconds / servers.len() as f64;
 
     let invalid = guards.iter().filter(|guard| !guard.is_valid()).count();
-    let missing_keys = servers.iter().map(|server| options.guards.saturating_sub(keys_on(server))).sum();
+    let missing_keys = servers
+        .iter()
+        .map(|server| options.guards.saturating_sub(keys_on(server)))
+        .sum();
     let begun = Instant::now();
     drop(guards);
     redsync.drain(Duration::from_secs(60)).await;
@@ -122,8 +131,10 @@ const AT_ONCE: usize = 64;
 /// The resident memory of this process, from proc(5).
 fn resident_bytes() -> Result<u64, Box<dyn Error>> {
     let status = std::fs::read_to_string("/proc/self/status")?;
-    let line =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS in /proc/self/status")?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .ok_or("no VmRSS in /proc/self/status")?;
     let kibibytes: u64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kibibytes * 1024)
 }
@@ -134,7 +145,10 @@ fn keys_on(server: &RedisServer) -> usize {
 
 /// The number of extensions that the servers have executed. Each one is a PEXPIRE.
 fn extensions_on(servers: &[RedisServer]) -> u64 {
-    servers.iter().map(|server| server.command_count("pexpire")).sum()
+    servers
+        .iter()
+        .map(|server| server.command_count("pexpire"))
+        .sum()
 }
 
 /// The servers' processor time, in seconds.
@@ -143,7 +157,9 @@ fn cpu_of(servers: &[RedisServer]) -> f64 {
         let text = server.info("cpu");
         let seconds = |name: &str| -> f64 {
             let value = text.lines().find_map(|line| line.strip_prefix(name));
-            value.and_then(|value| value.trim().parse().ok()).unwrap_or_default()
+            value
+                .and_then(|value| value.trim().parse().ok())
+                .unwrap_or_default()
         };
         seconds("used_cpu_sys:") + seconds("used_cpu_user:")
     };

@@ -1,5 +1,5 @@
-//! The cost of hung nodes for the command: `run`, `lock` and `unlock` with all nodes healthy, and with a hung
-//! minority.
+//! The cost of hung nodes for the command: `run`, `lock` and `unlock` with all nodes healthy, and
+//! with a hung minority.
 
 use std::error::Error;
 use std::net::TcpListener;
@@ -27,8 +27,10 @@ pub(crate) struct Options {
 
 /// Runs the measurement and prints a row for each fault.
 pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report
-        .begin("hung-command", "the command with hung nodes: all of `run`, its parts, `lock` and `unlock`")?;
+    report.begin(
+        "hung-command",
+        "the command with hung nodes: all of `run`, its parts, `lock` and `unlock`",
+    )?;
     for (nodes, hung) in [(3, 1), (5, 2)] {
         let servers = servers(nodes);
         let all: Vec<String> = servers.iter().map(RedisServer::url).collect();
@@ -37,12 +39,19 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<
         stopped.iter().for_each(RedisServer::pause);
         measure_on(&all, &format!("{hung} of {nodes} stopped"), options, report)?;
         stopped.iter().for_each(RedisServer::resume);
-        let silent = (0..hung).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
+        let silent = (0..hung)
+            .map(|_| TcpListener::bind("127.0.0.1:0"))
+            .collect::<Result<Vec<_>, _>>()?;
         let mut urls: Vec<String> = rest.iter().map(RedisServer::url).collect();
         for listener in &silent {
             urls.push(format!("redis://{}", listener.local_addr()?));
         }
-        measure_on(&urls, &format!("{hung} of {nodes} never answer"), options, report)?;
+        measure_on(
+            &urls,
+            &format!("{hung} of {nodes} never answer"),
+            options,
+            report,
+        )?;
     }
     Ok(())
 }
@@ -70,9 +79,13 @@ fn measure_on(
         redsync(&["unlock", &lease])?;
         let unlocked = began.elapsed();
         let took = [ran, start, ran.saturating_sub(start), locked, unlocked];
-        times.iter_mut().zip(took).for_each(|(times, took)| times.push(took));
+        times
+            .iter_mut()
+            .zip(took)
+            .for_each(|(times, took)| times.push(took));
     }
-    let medians = times.map(|times| json!(median(times.iter().map(|took| took.as_secs_f64() * 1e3))));
+    let medians =
+        times.map(|times| json!(median(times.iter().map(|took| took.as_secs_f64() * 1e3))));
     let [run, start, end, lock, unlock] = medians;
     report.row(&[
         ("nodes", json!(nodes)),

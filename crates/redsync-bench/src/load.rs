@@ -5,7 +5,8 @@ use std::{fs, io};
 
 use redsync_testkit::RedisServer;
 
-/// What a contestant does in a round: each task locks and unlocks its own names, one after the other.
+/// What a contestant does in a round: each task locks and unlocks its own names, one after the
+/// other.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) tasks: usize,
@@ -39,7 +40,10 @@ pub(crate) struct Round {
 /// The processor time of this process so far.
 pub(crate) fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs().try_into().unwrap_or(0))
+    Duration::new(
+        time.tv_sec.unsigned_abs(),
+        time.tv_nsec.unsigned_abs().try_into().unwrap_or(0),
+    )
 }
 
 /// The processor time of the servers so far.
@@ -48,7 +52,9 @@ pub(crate) fn cpu_time_of(servers: &[RedisServer]) -> io::Result<Duration> {
         // A server works in its main thread. The first number is that thread's time in nanoseconds.
         let text = fs::read_to_string(format!("/proc/{}/schedstat", server.pid()))?;
         let nanos = text.split(' ').next().and_then(|nanos| nanos.parse().ok());
-        nanos.map(Duration::from_nanos).ok_or(io::Error::from(io::ErrorKind::InvalidData))
+        nanos
+            .map(Duration::from_nanos)
+            .ok_or(io::Error::from(io::ErrorKind::InvalidData))
     };
     servers.iter().map(of).sum()
 }
@@ -59,8 +65,16 @@ mod tests {
 
     #[test]
     fn no_two_tasks_share_a_name() {
-        let load = Load { tasks: 3, names: 7, length: Duration::ZERO, first: 1 };
+        let load = Load {
+            tasks: 3,
+            names: 7,
+            length: Duration::ZERO,
+            first: 1,
+        };
         let names = |task| load.names_of(task).take(4).collect::<Vec<_>>();
-        assert_eq!([names(0), names(1), names(2)], [[3, 0, 3, 0], [4, 1, 4, 1], [5, 2, 5, 2]]);
+        assert_eq!(
+            [names(0), names(1), names(2)],
+            [[3, 0, 3, 0], [4, 1, 4, 1], [5, 2, 5, 2]]
+        );
     }
 }

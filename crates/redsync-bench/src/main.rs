@@ -21,8 +21,9 @@ mod report;
 mod rounds;
 mod scale;
 
-/// Both contestants use mimalloc. With the C library's allocator, two worker threads compete for its locks.
-/// On a busy machine, the same binary is then at times half as fast. `--no-default-features` measures that.
+/// Both contestants use mimalloc. With the C library's allocator, two worker threads compete for
+/// its locks. On a busy machine, the same binary is then at times half as fast.
+/// `--no-default-features` measures that.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -36,8 +37,8 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use report::Report;
 
-/// Measures redsync on Redis servers that it starts itself, beside a baseline: the same commands through the
-/// bare client.
+/// Measures redsync on Redis servers that it starts itself, beside a baseline: the same commands
+/// through the bare client.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
@@ -71,7 +72,8 @@ enum Measurement {
     Growth(growth::Options),
     /// Pairs of the lock libraries of Go, Node and Python.
     Peers(peers::Options),
-    /// Many callers that want one lock: the gap between two holders, and the time that callers wait.
+    /// Many callers that want one lock: the gap between two holders, and the time that callers
+    /// wait.
     Contend(contend::Options),
     /// More callers than one lock can serve: its goodput as a percentage of its capacity.
     Overload(overload::Options),
@@ -101,7 +103,8 @@ enum Runtime {
 
 /// What `all` runs.
 const SHORT: [&str; 18] = [
-    // First, because it would reuse memory that other measurements have freed, and so measure too little.
+    // First, because it would reuse memory that other measurements have freed, and so measure too
+    // little.
     "hold --guards 20000 --expiry 10 --seconds 10",
     "pairs --rounds 15 --millis 100",
     "pairs --rounds 15 --millis 100 --runtime current",
@@ -135,16 +138,28 @@ fn main() -> Result<(), Box<dyn Error>> {
         if let Err(error) = run(&Arguments::try_parse_from(words)?, &mut report) {
             failed.push(format!("{line}: {error}"));
         }
-        writeln!(io::stderr(), "after {} s: {line}", begun.elapsed().as_secs())?;
+        writeln!(
+            io::stderr(),
+            "after {} s: {line}",
+            begun.elapsed().as_secs()
+        )?;
     }
-    if failed.is_empty() { Ok(()) } else { Err(failed.join("\n").into()) }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(failed.join("\n").into())
+    }
 }
 
 /// Runs one measurement in a runtime of its own.
 fn run(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let runtime = match arguments.runtime {
-        Runtime::Multi => tokio::runtime::Builder::new_multi_thread().enable_all().build()?,
-        Runtime::Current => tokio::runtime::Builder::new_current_thread().enable_all().build()?,
+        Runtime::Multi => tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()?,
+        Runtime::Current => tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?,
     };
     runtime.block_on(measure(&arguments.measurement, report))
 }
@@ -152,7 +167,9 @@ fn run(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>>
 async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), Box<dyn Error>> {
     match measurement {
         Measurement::Pairs(options) => pairs::measure(options, report).await,
-        Measurement::Fenced(rounds) => pairs::measure(&pairs::Options::fenced(*rounds), report).await,
+        Measurement::Fenced(rounds) => {
+            pairs::measure(&pairs::Options::fenced(*rounds), report).await
+        }
         Measurement::Cost(options) => cost::measure(options, report).await,
         Measurement::Counted(counted) => counted.run().await,
         Measurement::Relay(options) => relay::serve(options),
@@ -163,7 +180,9 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Contend(options) => contend::measure(options, report).await,
         Measurement::Overload(options) => overload::table(options, report).await,
         Measurement::OverloadCurve(options) => overload::curve(options, report).await,
-        Measurement::OverloadRestarts(options) => overload::restarts::measure(*options, report).await,
+        Measurement::OverloadRestarts(options) => {
+            overload::restarts::measure(*options, report).await
+        }
         Measurement::Hold(options) => hold::measure(options, report).await,
         Measurement::Command(options) => command::measure(options, report),
         Measurement::HungCommand(options) => hung::measure(options, report),

@@ -1,5 +1,5 @@
-//! Uncontended lock and unlock, beside the same commands through the bare redis crate, or beside locks with
-//! other options.
+//! Uncontended lock and unlock, beside the same commands through the bare redis crate, or beside
+//! locks with other options.
 
 use std::error::Error;
 use std::io;
@@ -37,7 +37,8 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Beside {
-    /// `Mutex::run` and dropped guards beside rslock, and the same commands through the bare redis crate
+    /// `Mutex::run` and dropped guards beside rslock, and the same commands through the bare redis
+    /// crate
     Floor,
     /// Fenced locks beside unfenced locks
     Unfenced,
@@ -52,38 +53,53 @@ enum Beside {
 impl Options {
     /// Fenced locks beside unfenced locks, on one node and on three.
     pub(crate) fn fenced(rounds: Rounds) -> Self {
-        Self { nodes: vec![1, 3], tasks: vec![1, 64], delay: 0, beside: Beside::Unfenced, rounds }
+        Self {
+            nodes: vec![1, 3],
+            tasks: vec![1, 64],
+            delay: 0,
+            beside: Beside::Unfenced,
+            rounds,
+        }
     }
 }
 
 /// Runs the measurement and prints a row for each number of nodes and tasks.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let (measurement, heading) = match options.beside {
-        Beside::Floor => {
-            ("pairs", "uncontended pairs of lock and unlock, beside rslock and the bare redis crate")
-        }
+        Beside::Floor => (
+            "pairs",
+            "uncontended pairs of lock and unlock, beside rslock and the bare redis crate",
+        ),
         Beside::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
         Beside::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
         Beside::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
-        Beside::Fast => {
-            ("cautious", "pairs with ?protocol=2, which leaves the server unproved, beside pairs without")
-        }
+        Beside::Fast => (
+            "cautious",
+            "pairs with ?protocol=2, which leaves the server unproved, beside pairs without",
+        ),
     };
     report.begin(measurement, heading)?;
-    // All rows share the servers, so that the restart guard delays only the first row with several nodes.
+    // All rows share the servers, so that the restart guard delays only the first row with several
+    // nodes.
     let servers = servers(options.nodes.iter().copied().max().unwrap_or(0));
-    let relay = (options.delay > 0).then(|| Relay::start(&servers, options.delay)).transpose()?;
+    let relay = (options.delay > 0)
+        .then(|| Relay::start(&servers, options.delay))
+        .transpose()?;
     let addresses = match &relay {
         Some(relay) => relay.addresses().to_vec(),
         None => servers.iter().map(RedisServer::address).collect(),
     };
-    let urls: Vec<_> = addresses.iter().map(|address| format!("redis://{address}")).collect();
+    let urls: Vec<_> = addresses
+        .iter()
+        .map(|address| format!("redis://{address}"))
+        .collect();
     for &nodes in &options.nodes {
         let (servers, urls) = (&servers[..nodes], &urls[..nodes]);
         let replicas = match options.beside {
-            Beside::Unconfirmed => {
-                servers.iter().map(|server| RedisServer::builder().replica_of(server).start()).collect()
-            }
+            Beside::Unconfirmed => servers
+                .iter()
+                .map(|server| RedisServer::builder().replica_of(server).start())
+                .collect(),
             _ => Vec::new(),
         };
         let plain = Redsync::connect(urls).await?;
@@ -95,7 +111,10 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 Contestant::floor(urls).await?,
             ],
             Beside::Unfenced => {
-                vec![Contestant::fenced("fenced", &plain), Contestant::redsync("redsync", &plain)]
+                vec![
+                    Contestant::fenced("fenced", &plain),
+                    Contestant::redsync("redsync", &plain),
+                ]
             }
             Beside::Independent => vec![
                 Contestant::redsync("failover", &with("?failover=0s", urls)?),
@@ -118,8 +137,14 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 ("nodes", json!(nodes)),
                 ("tasks", json!(tasks)),
             ];
-            let contest = Contest { servers, contestants: &contestants.iter().collect::<Vec<_>>() };
-            options.rounds.compare(report, &cells, contest, tasks, tasks * NAMES_PER_TASK).await?;
+            let contest = Contest {
+                servers,
+                contestants: &contestants.iter().collect::<Vec<_>>(),
+            };
+            options
+                .rounds
+                .compare(report, &cells, contest, tasks, tasks * NAMES_PER_TASK)
+                .await?;
         }
         drop(replicas);
     }
@@ -128,7 +153,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 
 /// Locks on servers with `parameters` in their URLs. The first lock waits for the longest expiry.
 fn with(parameters: &str, urls: &[String]) -> Result<Redsync, redsync::Error> {
-    Redsync::builder().urls(urls.iter().map(|url| format!("{url}{parameters}"))).build()
+    Redsync::builder()
+        .urls(urls.iter().map(|url| format!("{url}{parameters}")))
+        .build()
 }
 
 /// The median round trip of a `PING`, which shows the real delay.
@@ -136,9 +163,16 @@ fn ping_us(address: &str) -> io::Result<f64> {
     let mut client = Client::connect(address)?;
     let ping = |_| {
         let begun = Instant::now();
-        client.ask(&["PING"]).map(|_| begun.elapsed().as_secs_f64() * 1e6)
+        client
+            .ask(&["PING"])
+            .map(|_| begun.elapsed().as_secs_f64() * 1e6)
     };
-    Ok(median((0..25).map(ping).collect::<io::Result<Vec<_>>>()?.into_iter()))
+    Ok(median(
+        (0..25)
+            .map(ping)
+            .collect::<io::Result<Vec<_>>>()?
+            .into_iter(),
+    ))
 }
 
 /// With only one name, a task that drops its guard would wait for its own release at the next lock.

@@ -29,7 +29,10 @@ pub(crate) struct Options {
 /// Runs the measurement and prints a row for each library, number of nodes and number of tasks.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let programs = installed()?;
-    report.begin("peers", "uncontended pairs of several libraries, beside the bare redis crate")?;
+    report.begin(
+        "peers",
+        "uncontended pairs of several libraries, beside the bare redis crate",
+    )?;
     for &nodes in &options.nodes {
         let servers = servers(nodes);
         let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
@@ -37,7 +40,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         let mut contestants = vec![Contestant::run(&redsync)];
         for line in programs.lines() {
             let words: Vec<_> = line.split_whitespace().collect();
-            let [name, reach, program @ ..] = &words[..] else { continue };
+            let [name, reach, program @ ..] = &words[..] else {
+                continue;
+            };
             if nodes == 1 || *reach == "many" {
                 contestants.push(Contestant::driver(name, Driver::new(program, &servers)));
             }
@@ -46,14 +51,21 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         for &tasks in &options.tasks {
             let cells = [("nodes", json!(nodes)), ("tasks", json!(tasks))];
             let contestants: Vec<_> = contestants.iter().collect();
-            let contest = Contest { servers: &servers, contestants: &contestants };
-            options.rounds.compare(report, &cells, contest, tasks, tasks).await?;
+            let contest = Contest {
+                servers: &servers,
+                contestants: &contestants,
+            };
+            options
+                .rounds
+                .compare(report, &cells, contest, tasks, tasks)
+                .await?;
         }
     }
     Ok(())
 }
 
-/// Installs the programs in `bench/peers`. Returns a line for each library; see `scripts/bench-peers`.
+/// Installs the programs in `bench/peers`. Returns a line for each library; see
+/// `scripts/bench-peers`.
 fn installed() -> Result<String, Box<dyn Error>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/bench-peers");
     let output = Command::new(script).stderr(Stdio::inherit()).output()?;

@@ -47,14 +47,62 @@ const CHARTS: [Chart; 9] = [
         &["tasks", "threads", "delay_ms"],
         &["nodes", "contestant"],
     ),
-    Chart::new(PAIRS, "fenced", "pairs_per_second", &["tasks"], &["nodes", "contestant"]),
-    Chart::new(PAIRS, "peers", "pairs_per_second", &["nodes", "tasks"], &["contestant"]),
-    Chart::new(CLIENT, "peers", "cpu_us", &["nodes", "tasks"], &["contestant"]),
-    Chart::new("99 % of all pairs take less, µs", "faulty", "p99_us", &["tasks"], &["nodes", "contestant"]),
-    Chart::new(CLIENT, "scale", "cpu_us", &[], &["names", "tasks", "contestant"]),
-    Chart::new(GAP, "contend", "gap_p50_us", &["nodes", "hold_ms", "delay_ms"], &["waiters", "contestant"]),
-    Chart::new(GOODPUT, "overload-curve", "goodput_percent", &["nodes", "clients"], &["load", "contestant"]),
-    Chart::new("Time of the command, ms", "command", "median_ms", &[], &["contestant"]),
+    Chart::new(
+        PAIRS,
+        "fenced",
+        "pairs_per_second",
+        &["tasks"],
+        &["nodes", "contestant"],
+    ),
+    Chart::new(
+        PAIRS,
+        "peers",
+        "pairs_per_second",
+        &["nodes", "tasks"],
+        &["contestant"],
+    ),
+    Chart::new(
+        CLIENT,
+        "peers",
+        "cpu_us",
+        &["nodes", "tasks"],
+        &["contestant"],
+    ),
+    Chart::new(
+        "99 % of all pairs take less, µs",
+        "faulty",
+        "p99_us",
+        &["tasks"],
+        &["nodes", "contestant"],
+    ),
+    Chart::new(
+        CLIENT,
+        "scale",
+        "cpu_us",
+        &[],
+        &["names", "tasks", "contestant"],
+    ),
+    Chart::new(
+        GAP,
+        "contend",
+        "gap_p50_us",
+        &["nodes", "hold_ms", "delay_ms"],
+        &["waiters", "contestant"],
+    ),
+    Chart::new(
+        GOODPUT,
+        "overload-curve",
+        "goodput_percent",
+        &["nodes", "clients"],
+        &["load", "contestant"],
+    ),
+    Chart::new(
+        "Time of the command, ms",
+        "command",
+        "median_ms",
+        &[],
+        &["contestant"],
+    ),
 ];
 
 /// Writes the charts for which the files have lines, and prints their paths.
@@ -68,8 +116,12 @@ pub(crate) fn plot(options: &Options) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&options.out)?;
     for chart in &CHARTS {
         for (columns, bars) in chart.bars_of(&lines) {
-            let file =
-                format!("{}-{}{}.svg", chart.measurement, chart.value, columns.replace([' ', ','], "-"));
+            let file = format!(
+                "{}-{}{}.svg",
+                chart.measurement,
+                chart.value,
+                columns.replace([' ', ','], "-")
+            );
             let path = options.out.join(file.replace("--", "-"));
             draw(&path, &format!("{}{columns}", chart.title), &bars)?;
             println!("{}", path.display());
@@ -86,14 +138,25 @@ impl Chart {
         files: &'static [&'static str],
         bars: &'static [&'static str],
     ) -> Self {
-        Self { title, measurement, value, files, bars }
+        Self {
+            title,
+            measurement,
+            value,
+            files,
+            bars,
+        }
     }
 
     /// The bars of each file, in the order of the lines. The key names the file's columns.
     fn bars_of(&self, lines: &[Value]) -> BTreeMap<String, Vec<(String, f64)>> {
         let mut files: BTreeMap<String, Vec<(String, Vec<f64>)>> = BTreeMap::new();
-        for line in lines.iter().filter(|line| line["measurement"] == self.measurement) {
-            let Some(value) = line[self.value].as_f64() else { continue };
+        for line in lines
+            .iter()
+            .filter(|line| line["measurement"] == self.measurement)
+        {
+            let Some(value) = line[self.value].as_f64() else {
+                continue;
+            };
             let file = words(line, self.files);
             let bar = words(line, self.bars);
             let bars = files.entry(file).or_default();
@@ -103,7 +166,10 @@ impl Chart {
             }
         }
         let medians = |(bar, values): (String, Vec<f64>)| (bar, median(values.into_iter()));
-        files.into_iter().map(|(file, bars)| (file, bars.into_iter().map(medians).collect())).collect()
+        files
+            .into_iter()
+            .map(|(file, bars)| (file, bars.into_iter().map(medians).collect()))
+            .collect()
     }
 }
 
@@ -111,7 +177,9 @@ impl Chart {
 fn words(line: &Value, columns: &[&str]) -> String {
     let word = |column: &&str| match &line[*column] {
         Value::String(text) => format!(", {text}"),
-        other if column.ends_with("_ms") => format!(", {other} ms {}", column.trim_end_matches("_ms")),
+        other if column.ends_with("_ms") => {
+            format!(", {other} ms {}", column.trim_end_matches("_ms"))
+        }
         other if other == 1 => format!(", 1 {}", column.trim_end_matches('s')),
         other => format!(", {other} {column}"),
     };
@@ -119,8 +187,15 @@ fn words(line: &Value, columns: &[&str]) -> String {
 }
 
 /// The contestants that are redsync.
-const OURS: [&str; 7] =
-    [", redsync", ", dropped guard", ", fenced", ", queue", ", polling", ", embedded store", ", one server"];
+const OURS: [&str; 7] = [
+    ", redsync",
+    ", dropped guard",
+    ", fenced",
+    ", queue",
+    ", polling",
+    ", embedded store",
+    ", one server",
+];
 
 fn draw(path: &Path, title: &str, bars: &[(String, f64)]) -> Result<(), Box<dyn Error>> {
     let height = 70 + 22 * u32::try_from(bars.len())?;
@@ -142,17 +217,27 @@ fn draw(path: &Path, title: &str, bars: &[(String, f64)]) -> Result<(), Box<dyn 
         .x_label_formatter(&|value| value.to_string())
         .y_labels(bars.len())
         .y_label_formatter(&|row| match row {
-            SegmentValue::CenterOf(row) => {
-                bars.iter().rev().nth(*row).map_or("", |(bar, _)| bar.trim_start_matches(", ")).to_owned()
-            }
+            SegmentValue::CenterOf(row) => bars
+                .iter()
+                .rev()
+                .nth(*row)
+                .map_or("", |(bar, _)| bar.trim_start_matches(", "))
+                .to_owned(),
             _ => String::new(),
         })
         .draw()?;
     // The axis runs upwards, so the last bar comes first.
     chart.draw_series(bars.iter().rev().enumerate().map(|(row, (name, value))| {
-        let corners = [(0.0, SegmentValue::Exact(row)), (*value, SegmentValue::Exact(row + 1))];
+        let corners = [
+            (0.0, SegmentValue::Exact(row)),
+            (*value, SegmentValue::Exact(row + 1)),
+        ];
         let is_ours = OURS.iter().any(|ours| name.ends_with(ours));
-        let colour = if is_ours { BLUE.mix(0.6) } else { BLACK.mix(0.3) };
+        let colour = if is_ours {
+            BLUE.mix(0.6)
+        } else {
+            BLACK.mix(0.3)
+        };
         let mut bar = Rectangle::new(corners, colour.filled());
         bar.set_margin(3, 3, 0, 0);
         bar

@@ -1,7 +1,8 @@
 //! Adds latency between the clients and the servers.
 //!
-//! The relay is a child process, so its processor time does not count as the client's. The testkit's proxy is
-//! too coarse for this: it rounds each wait up to a whole millisecond, which can double a delay of 1 ms.
+//! The relay is a child process, so its processor time does not count as the client's. The
+//! testkit's proxy is too coarse for this: it rounds each wait up to a whole millisecond, which can
+//! double a delay of 1 ms.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -30,7 +31,10 @@ impl Relay {
             .stdout(Stdio::piped())
             .spawn()?;
         let output = BufReader::new(process.stdout.take().ok_or("the relay has no output")?);
-        let addresses = output.lines().take(servers.len()).collect::<io::Result<Vec<_>>>()?;
+        let addresses = output
+            .lines()
+            .take(servers.len())
+            .collect::<io::Result<Vec<_>>>()?;
         let relay = Self { process, addresses };
         match relay.addresses.len() == servers.len() {
             true => Ok(relay),
@@ -79,7 +83,8 @@ pub(crate) fn serve(options: &Options) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Starts the threads of one connection. Requests are delayed, and any number of them can be in flight.
+/// Starts the threads of one connection. Requests are delayed, and any number of them can be in
+/// flight.
 fn forward(mut client: TcpStream, mut server: TcpStream, delay: Duration) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;

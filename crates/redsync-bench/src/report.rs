@@ -17,15 +17,23 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Appends JSON lines to the file `json`. With `-`, writes them to stdout in place of the table.
+    /// Appends JSON lines to the file `json`. With `-`, writes them to stdout in place of the
+    /// table.
     pub(crate) fn new(json: Option<&Path>) -> io::Result<Self> {
         let has_table = json != Some(Path::new("-"));
         let json: Option<Box<dyn Write>> = match json {
             None => None,
             Some(_) if !has_table => Some(Box::new(io::stdout())),
-            Some(file) => Some(Box::new(File::options().create(true).append(true).open(file)?)),
+            Some(file) => Some(Box::new(
+                File::options().create(true).append(true).open(file)?,
+            )),
         };
-        Ok(Self { json, has_table, measurement: "", columns: Vec::new() })
+        Ok(Self {
+            json,
+            has_table,
+            measurement: "",
+            columns: Vec::new(),
+        })
     }
 
     /// Begins a measurement.
@@ -42,19 +50,33 @@ impl Report {
     pub(crate) fn row(&mut self, cells: &[(&'static str, Value)]) -> Result<(), Box<dyn Error>> {
         if let Some(json) = &mut self.json {
             let mut line = Map::from_iter([("measurement".to_owned(), json!(self.measurement))]);
-            line.extend(cells.iter().map(|(column, value)| ((*column).to_owned(), value.clone())));
+            line.extend(
+                cells
+                    .iter()
+                    .map(|(column, value)| ((*column).to_owned(), value.clone())),
+            );
             writeln!(json, "{}", Value::Object(line))?;
         }
         if self.has_table {
             let columns: Vec<_> = cells.iter().map(|(column, _)| *column).collect();
             let mut table = String::new();
             if columns != self.columns {
-                let heads = cells.iter().map(|(column, value)| cell(column, column, value));
-                let rules = cells.iter().map(|(column, value)| cell(column, &rule(column, value), value));
-                table = format!("\n|{}\n|{}\n", heads.collect::<String>(), rules.collect::<String>());
+                let heads = cells
+                    .iter()
+                    .map(|(column, value)| cell(column, column, value));
+                let rules = cells
+                    .iter()
+                    .map(|(column, value)| cell(column, &rule(column, value), value));
+                table = format!(
+                    "\n|{}\n|{}\n",
+                    heads.collect::<String>(),
+                    rules.collect::<String>()
+                );
                 self.columns = columns;
             }
-            let row = cells.iter().map(|(column, value)| cell(column, &text(value), value));
+            let row = cells
+                .iter()
+                .map(|(column, value)| cell(column, &text(value), value));
             writeln!(io::stdout(), "{table}|{}", row.collect::<String>())?;
         }
         Ok(())
@@ -64,9 +86,13 @@ impl Report {
 /// Reports the processor and the server, which bound all figures.
 pub(crate) fn machine(report: &mut Report) -> Result<(), Box<dyn Error>> {
     let processors = fs::read_to_string("/proc/cpuinfo")?;
-    let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
+    let model = processors
+        .lines()
+        .find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
     let server = redsync_testkit::RedisServer::start().info("server");
-    let version = server.lines().find_map(|line| line.strip_prefix("redis_version:"));
+    let version = server
+        .lines()
+        .find_map(|line| line.strip_prefix("redis_version:"));
     report.begin("machine", "what bounds all figures")?;
     report.row(&[
         ("processor", json!(model.unwrap_or("unknown"))),
@@ -78,13 +104,21 @@ pub(crate) fn machine(report: &mut Report) -> Result<(), Box<dyn Error>> {
 /// One cell of the table. Text is on the left, a number on the right.
 fn cell(column: &str, text: &str, value: &Value) -> String {
     let width = width(column, value);
-    if value.is_string() { format!(" {text:width$} |") } else { format!(" {text:>width$} |") }
+    if value.is_string() {
+        format!(" {text:width$} |")
+    } else {
+        format!(" {text:>width$} |")
+    }
 }
 
 /// The line below a column's name, which aligns the column in Markdown.
 fn rule(column: &str, value: &Value) -> String {
     let line = "-".repeat(width(column, value) - 1);
-    if value.is_string() { format!(":{line}") } else { format!("{line}:") }
+    if value.is_string() {
+        format!(":{line}")
+    } else {
+        format!("{line}:")
+    }
 }
 
 /// The width of a column, which is enough for most rows.
@@ -116,7 +150,17 @@ mod tests {
 
     #[test]
     fn figures_have_three_digits() {
-        assert_eq!([1234.5, 12.34, 0.987].map(|figure| text(&json!(figure))), ["1234", "12.3", "0.99"]);
-        assert_eq!([text(&json!(64)), text(&json!("redsync")), text(&Value::Null)], ["64", "redsync", "-"]);
+        assert_eq!(
+            [1234.5, 12.34, 0.987].map(|figure| text(&json!(figure))),
+            ["1234", "12.3", "0.99"]
+        );
+        assert_eq!(
+            [
+                text(&json!(64)),
+                text(&json!("redsync")),
+                text(&Value::Null)
+            ],
+            ["64", "redsync", "-"]
+        );
     }
 }

@@ -31,13 +31,17 @@ pub(crate) struct Contest<'a> {
 }
 
 impl Rounds {
-    /// Runs all contestants in turns. Reports the medians of each after `cells`, with its ratio to the
-    /// last contestant, which is the baseline. If rslock takes part, each row also has the ratio to rslock.
+    /// Runs all contestants in turns. Reports the medians of each after `cells`, with its ratio to
+    /// the last contestant, which is the baseline. If rslock takes part, each row also has the
+    /// ratio to rslock.
     pub(crate) async fn compare(
         self,
         report: &mut Report,
         cells: &[(&'static str, Value)],
-        Contest { servers, contestants }: Contest<'_>,
+        Contest {
+            servers,
+            contestants,
+        }: Contest<'_>,
         tasks: usize,
         names: usize,
     ) -> Result<(), Box<dyn Error>> {
@@ -50,7 +54,14 @@ impl Rounds {
             let first = round * (names / tasks / (self.rounds + 1));
             for (number, contestant) in contestants.iter().enumerate() {
                 let (begun, spent) = (Instant::now(), cpu_time_of(servers)?);
-                let figure = contestant.round(Load { tasks, names, length, first }).await?;
+                let figure = contestant
+                    .round(Load {
+                        tasks,
+                        names,
+                        length,
+                        first,
+                    })
+                    .await?;
                 let (took, used) = (begun.elapsed(), cpu_time_of(servers)?.saturating_sub(spent));
                 if round > 0 {
                     let pairs = figure.pairs_per_second * took.as_secs_f64();
@@ -59,28 +70,51 @@ impl Rounds {
                 }
             }
         }
-        let Some(baseline) = figures.last() else { return Ok(()) };
-        let rslock = contestants.iter().position(|contestant| contestant.is_rslock()).map(|at| &figures[at]);
+        let Some(baseline) = figures.last() else {
+            return Ok(());
+        };
+        let rslock = contestants
+            .iter()
+            .position(|contestant| contestant.is_rslock())
+            .map(|at| &figures[at]);
         for ((contestant, figures), server_us) in contestants.iter().zip(&figures).zip(&server_us) {
             let of = |figure: fn(&Round) -> f64| median(figures.iter().map(figure));
-            // The ratio of each round, so that a temporary slowdown of the machine does not affect it.
+            // The ratio of each round, so that a temporary slowdown of the machine does not affect
+            // it.
             let ratio = |other: &[Round], figure: fn(&Round) -> f64| {
-                median(figures.iter().zip(other).map(|(ours, theirs)| figure(ours) / figure(theirs)))
+                median(
+                    figures
+                        .iter()
+                        .zip(other)
+                        .map(|(ours, theirs)| figure(ours) / figure(theirs)),
+                )
             };
             let mut row = cells.to_vec();
             row.extend([
                 ("contestant", json!(contestant.name())),
-                ("pairs_per_second", json!(of(|round| round.pairs_per_second))),
+                (
+                    "pairs_per_second",
+                    json!(of(|round| round.pairs_per_second)),
+                ),
                 ("p50_us", json!(of(|round| round.p50_us))),
                 ("p99_us", json!(of(|round| round.p99_us))),
                 ("cpu_us", json!(of(|round| round.cpu_us))),
                 ("server_us", json!(median(server_us.iter().copied()))),
-                ("speed_ratio", json!(ratio(baseline, |round| round.pairs_per_second))),
+                (
+                    "speed_ratio",
+                    json!(ratio(baseline, |round| round.pairs_per_second)),
+                ),
                 ("cpu_ratio", json!(ratio(baseline, |round| round.cpu_us))),
-                ("failed", json!(figures.iter().map(|round| round.failed).sum::<usize>())),
+                (
+                    "failed",
+                    json!(figures.iter().map(|round| round.failed).sum::<usize>()),
+                ),
             ]);
             if let Some(rslock) = rslock {
-                row.push(("speed_to_rslock", json!(ratio(rslock, |round| round.pairs_per_second))));
+                row.push((
+                    "speed_to_rslock",
+                    json!(ratio(rslock, |round| round.pairs_per_second)),
+                ));
                 row.push(("cpu_to_rslock", json!(ratio(rslock, |round| round.cpu_us))));
             }
             report.row(&row)?;

@@ -27,19 +27,31 @@ pub(crate) struct Options {
     rounds: Rounds,
 }
 
-/// Runs the measurement and prints a row for each number of names and tasks. Leaves out more tasks than
-/// names, because their locks are contended.
+/// Runs the measurement and prints a row for each number of names and tasks. Leaves out more tasks
+/// than names, because their locks are contended.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    report.begin("scale", "pairs with many names and many tasks, beside the bare redis crate")?;
+    report.begin(
+        "scale",
+        "pairs with many names and many tasks, beside the bare redis crate",
+    )?;
     let servers = servers(options.nodes);
     let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
     let redsync = Redsync::connect(&urls).await?;
-    let contestants = [Contestant::redsync("redsync", &redsync), Contestant::floor(&urls).await?];
+    let contestants = [
+        Contestant::redsync("redsync", &redsync),
+        Contestant::floor(&urls).await?,
+    ];
     for &names in &options.names {
         for &tasks in options.tasks.iter().filter(|&&tasks| tasks <= names) {
             let cells = [("names", json!(names)), ("tasks", json!(tasks))];
-            let contest = Contest { servers: &servers, contestants: &contestants.each_ref() };
-            options.rounds.compare(report, &cells, contest, tasks, names).await?;
+            let contest = Contest {
+                servers: &servers,
+                contestants: &contestants.each_ref(),
+            };
+            options
+                .rounds
+                .compare(report, &cells, contest, tasks, names)
+                .await?;
         }
     }
     Ok(())

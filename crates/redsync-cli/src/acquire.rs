@@ -1,5 +1,5 @@
-//! Takes a lock for a subcommand. The library does the waiting. Beside it, this module inspects the lock once
-//! a second to show the progress, and cancels the wait on a signal.
+//! Takes a lock for a subcommand. The library does the waiting. Beside it, this module inspects the
+//! lock once a second to show the progress, and cancels the wait on a signal.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -38,13 +38,17 @@ use crate::text::names;
 pub(crate) enum HoldPolicy {
     /// Until it expires: nothing renews it.
     UntilExpiry,
-    /// As long as the guard renews it, and at most for `at_most`. After a release, it stays closed until
-    /// `at_least` is over.
-    Renewed { at_least: Option<Duration>, at_most: Option<Duration> },
+    /// As long as the guard renews it, and at most for `at_most`. After a release, it stays closed
+    /// until `at_least` is over.
+    Renewed {
+        at_least: Option<Duration>,
+        at_most: Option<Duration>,
+    },
 }
 
 impl HoldPolicy {
-    /// True if the guard renews the lock at all. It does not if `at_most` ends with the first lease.
+    /// True if the guard renews the lock at all. It does not if `at_most` ends with the first
+    /// lease.
     fn renews(self, expiry: Duration) -> bool {
         match self {
             Self::UntilExpiry => false,
@@ -59,8 +63,8 @@ impl AcquireArgs {
     }
 }
 
-/// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once. Background tasks
-/// then leave the queue and release leases; `dispatch` waits for them.
+/// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once.
+/// Background tasks then leave the queue and release leases; `dispatch` waits for them.
 pub(crate) async fn acquire(
     fleet: &Fleet,
     name: &str,
@@ -71,7 +75,12 @@ pub(crate) async fn acquire(
 ) -> Result<Guard, Failure> {
     let wait = Waiting::begin(fleet, vec![name], args, policy, signals).await?;
     let lock = fleet.redsync.rw_mutex(name);
-    let mutex = if args.shared { lock.read() } else { lock.write() }.with(wait.options()?);
+    let mutex = if args.shared {
+        lock.read()
+    } else {
+        lock.write()
+    }
+    .with(wait.options()?);
     let locking = async {
         match args.no_fence {
             true => mutex.lock().await,
@@ -112,27 +121,42 @@ pub(crate) async fn acquire_slots(
 ) -> Result<Guards, Failure> {
     let (name, args, permits) = (run.name.as_str(), &run.acquire, run.permits.unwrap_or(1));
     if args.wait.is_none() && !args.gives_up_at_once() {
-        signals.or_signal(nesting::refuse_full(fleet, name, (slots, permits))).await?;
+        signals
+            .or_signal(nesting::refuse_full(fleet, name, (slots, permits)))
+            .await?;
     }
-    let wait =
-        Waiting { slots: Some(slots), ..Waiting::begin(fleet, vec![name], args, policy, signals).await? };
+    let wait = Waiting {
+        slots: Some(slots),
+        ..Waiting::begin(fleet, vec![name], args, policy, signals).await?
+    };
     let semaphore = fleet.redsync.semaphore(name, slots).with(wait.options()?);
     let acquiring = async {
         match args.no_fence {
-            true => semaphore.acquire_many(permits).await.map(Permit::into_guards),
-            false => semaphore.fenced().acquire_many(permits).await.map(|permit| permit.into_guards().into()),
+            true => semaphore
+                .acquire_many(permits)
+                .await
+                .map(Permit::into_guards),
+            false => semaphore
+                .fenced()
+                .acquire_many(permits)
+                .await
+                .map(|permit| permit.into_guards().into()),
         }
     };
     let failure = match wait.until(acquiring, signals, report).await {
         // Only waiters take the lock `name`, so its holder cannot be why a single attempt failed.
         Err(failure)
-            if matches!(failure.exit, Exit::Taken | Exit::Conflict(_)) && !args.gives_up_at_once() =>
+            if matches!(failure.exit, Exit::Taken | Exit::Conflict(_))
+                && !args.gives_up_at_once() =>
         {
             failure
         }
         outcome => return outcome,
     };
-    let holder = timeout(INSPECT_INTERVAL, plain_holder(fleet, name)).await.ok().flatten();
+    let holder = timeout(INSPECT_INTERVAL, plain_holder(fleet, name))
+        .await
+        .ok()
+        .flatten();
     Err(match holder.filter(|holder| !wait.tokens.has(holder.token()) && !holder.seems_no_lock()) {
         Some(holder) => failure.with_message(format!(
             "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}; pass --slots everywhere, or use two names"
@@ -154,8 +178,11 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
         return failure.with_advice(&advice);
     }
     if will_pass {
-        let step =
-            if args.gives_up_at_once() { " (without --try, redsync waits)" } else { "; wait for that long" };
+        let step = if args.gives_up_at_once() {
+            " (without --try, redsync waits)"
+        } else {
+            "; wait for that long"
+        };
         return failure.with_advice(step);
     }
     if failure.exit != Exit::Taken {
@@ -169,8 +196,8 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     failure.with(&format!(" (waited {})", in_words(waited)))
 }
 
-/// The tokens that this call has drawn, the latest last. They identify its queue entry among waiters with the
-/// same label, and the locks that it already has.
+/// The tokens that this call has drawn, the latest last. They identify its queue entry among
+/// waiters with the same label, and the locks that it already has.
 #[derive(Clone, Default)]
 struct OwnTokens(Arc<Mutex<VecDeque<String>>>);
 
@@ -184,7 +211,11 @@ impl OwnTokens {
         shares: bool,
         origin: Origin,
     ) -> String {
-        let draw = if shares { drawn_reader_token } else { drawn_token };
+        let draw = if shares {
+            drawn_reader_token
+        } else {
+            drawn_token
+        };
         let token = draw(owner, now_in_millis(), renews);
         let token = payload.map_or_else(|| token.clone(), |payload| token.with_payload(payload));
         let token = origin.tag(token.as_str());
@@ -197,11 +228,20 @@ impl OwnTokens {
     }
 
     fn latest(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).back().cloned().unwrap_or_default()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .back()
+            .cloned()
+            .unwrap_or_default()
     }
 
     fn has(&self, token: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|own| own == token)
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .any(|own| own == token)
     }
 }
 
@@ -233,7 +273,9 @@ impl<'a> Waiting<'a> {
         // A wait with a limit cannot deadlock.
         if args.wait.is_none() && !args.gives_up_at_once() {
             for name in &names {
-                signals.or_signal(nesting::refuse_deadlock(fleet, name)).await?;
+                signals
+                    .or_signal(nesting::refuse_deadlock(fleet, name))
+                    .await?;
             }
         }
         Ok(Self {
@@ -247,8 +289,8 @@ impl<'a> Waiting<'a> {
         })
     }
 
-    /// Returns how long the restart guard withholds the vote of a restarted node: as long as this lock may
-    /// stay closed. `None` if the guard is off.
+    /// Returns how long the restart guard withholds the vote of a restarted node: as long as this
+    /// lock may stay closed. `None` if the guard is off.
     fn restart_guard(&self) -> Option<Duration> {
         let at_least = match self.policy {
             HoldPolicy::Renewed { at_least, .. } => at_least.unwrap_or_default(),
@@ -257,8 +299,8 @@ impl<'a> Waiting<'a> {
         self.fleet.restart_guard_for(self.lease().max(at_least))
     }
 
-    /// If an option makes the restart guard longer than usual, returns that option, the guard's length, and
-    /// the remedy.
+    /// If an option makes the restart guard longer than usual, returns that option, the guard's
+    /// length, and the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
         let (guard, most) = (self.restart_guard()?, self.fleet.max_expiry);
         let lease = most.unwrap_or(self.lease());
@@ -273,13 +315,16 @@ impl<'a> Waiting<'a> {
                 "--expiry",
                 "use `redsync run`, which renews a short expiry, or a shorter --expiry and `redsync extend`",
             ),
-            None => ("--expiry", "use a shorter one: redsync renews the lock, however long the work takes"),
+            None => (
+                "--expiry",
+                "use a shorter one: redsync renews the lock, however long the work takes",
+            ),
         };
         Some((option, lease, remedy))
     }
 
-    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for longer
-    /// than usual.
+    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for
+    /// longer than usual.
     fn advice_on_long_guard(&self) -> Option<String> {
         let (option, guard, remedy) = self.long_guard()?;
         Some(format!(
@@ -298,29 +343,44 @@ impl<'a> Waiting<'a> {
 
     /// Returns how long the nodes keep a lease.
     fn lease(&self) -> Duration {
-        self.args.expiry().saturating_add(self.args.lock_delay.unwrap_or_default())
+        self.args
+            .expiry()
+            .saturating_add(self.args.lock_delay.unwrap_or_default())
     }
 
     fn options(&self) -> Result<LockOptions, Failure> {
         let (args, policy) = (self.args, self.policy);
-        let owner = args.owner.as_ref().map_or_else(|| Ok(this_process()), OwnerLabel::new);
+        let owner = args
+            .owner
+            .as_ref()
+            .map_or_else(|| Ok(this_process()), OwnerLabel::new);
         let owner = owner.map_err(Error::from)?;
         let (tokens, renews) = (self.tokens.clone(), policy.renews(args.expiry()));
         let payload = args.payload.clone();
-        let options = self.fleet.options(args.expiry()).barging(args.release.barging);
+        let options = self
+            .fleet
+            .options(args.expiry())
+            .barging(args.release.barging);
         let options = options.lock_delay(args.lock_delay.unwrap_or_default());
         let (shares, origin) = (args.shared, self.fleet.origin());
-        let options = options.token_fn(move || tokens.draw(&owner, payload.as_ref(), renews, shares, origin));
+        let options =
+            options.token_fn(move || tokens.draw(&owner, payload.as_ref(), renews, shares, origin));
         let options = match args.timeout_factor {
             Some(factor) => options.timeout_factor(factor),
             None => options,
         };
         let options = match policy {
-            HoldPolicy::Renewed { at_most: Some(max_hold), .. } => options.max_hold(max_hold),
+            HoldPolicy::Renewed {
+                at_most: Some(max_hold),
+                ..
+            } => options.max_hold(max_hold),
             _ => options,
         };
         let options = match policy {
-            HoldPolicy::Renewed { at_least: Some(at_least), .. } => options.hold_at_least(at_least),
+            HoldPolicy::Renewed {
+                at_least: Some(at_least),
+                ..
+            } => options.hold_at_least(at_least),
             _ => options,
         };
         // Uses `lock` for `--try` too, because `try_lock` does not return the holder.
@@ -366,7 +426,9 @@ impl<'a> Waiting<'a> {
         loop {
             let inspection = self.fleet.redsync.inspect(name).await;
             let holder = inspection.as_ref().ok().and_then(Inspection::holder);
-            name = match names.next().filter(|_| holder.is_some_and(|holder| self.tokens.has(holder.token())))
+            name = match names
+                .next()
+                .filter(|_| holder.is_some_and(|holder| self.tokens.has(holder.token())))
             {
                 Some(next) => next,
                 None => return (name, inspection),
@@ -374,7 +436,8 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// Warns once if the client waits behind a key that is probably no lock. That wait may never end.
+    /// Warns once if the client waits behind a key that is probably no lock. That wait may never
+    /// end.
     async fn warn_of_foreign_key(&self, report: &Report) -> Infallible {
         sleep(FOREIGN_KEY_DELAY).await;
         // With several names, a later one may be such a key.
@@ -382,8 +445,14 @@ impl<'a> Waiting<'a> {
             let (name, inspection) = self.inspect().await;
             let holder = inspection.ok().and_then(|inspection| inspection.holder());
             if let Some(holder) = holder.filter(Holder::seems_no_lock) {
-                let message = format!("waiting for lock {name:?}, but {}", self.advice_on_foreign_key(name));
-                let warning = Warning { message, cause: holder.token().to_owned() };
+                let message = format!(
+                    "waiting for lock {name:?}, but {}",
+                    self.advice_on_foreign_key(name)
+                );
+                let warning = Warning {
+                    message,
+                    cause: holder.token().to_owned(),
+                };
                 risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
                 self.has_warned_of_key.set(true);
                 break;
@@ -396,20 +465,31 @@ impl<'a> Waiting<'a> {
         pending().await
     }
 
-    /// Adds the time left to the foreign holders in `error`. An attempt without a fence does not learn it, but
-    /// it may be the only sign that a key is no lock.
+    /// Adds the time left to the foreign holders in `error`. An attempt without a fence does not
+    /// learn it, but it may be the only sign that a key is no lock.
     async fn look_up_time_left(&self, error: &mut Error) {
-        let Error::Taken { name, nodes, .. } = error else { return };
-        let is_unclear = |holder: &Holder| {
-            holder.time_left() == TimeLeft::Unknown && !holder.has_redsync_token() && !holder.seems_no_lock()
+        let Error::Taken { name, nodes, .. } = error else {
+            return;
         };
-        if !nodes.iter().any(|node| matches!(node, NodeError::Taken { holder, .. } if is_unclear(holder))) {
+        let is_unclear = |holder: &Holder| {
+            holder.time_left() == TimeLeft::Unknown
+                && !holder.has_redsync_token()
+                && !holder.seems_no_lock()
+        };
+        if !nodes
+            .iter()
+            .any(|node| matches!(node, NodeError::Taken { holder, .. } if is_unclear(holder)))
+        {
             return;
         }
 
         let inspecting = timeout(INSPECT_INTERVAL, self.fleet.redsync.inspect(name.as_str()));
-        let Ok(Ok(inspection)) = inspecting.await else { return };
-        let Some(present) = inspection.holder() else { return };
+        let Ok(Ok(inspection)) = inspecting.await else {
+            return;
+        };
+        let Some(present) = inspection.holder() else {
+            return;
+        };
 
         for node in nodes {
             if let NodeError::Taken { holder, .. } = node
@@ -422,7 +502,9 @@ impl<'a> Waiting<'a> {
 
     /// Warns if `error` is due to a key that is probably no lock, unless the wait has said so.
     fn warn_of_refusal_by_foreign_key(&self, error: &Error, report: &Report) {
-        let Error::Taken { name, nodes, .. } = error else { return };
+        let Error::Taken { name, nodes, .. } = error else {
+            return;
+        };
         if self.has_warned_of_key.get() {
             return;
         }
@@ -433,7 +515,10 @@ impl<'a> Waiting<'a> {
         let Some(value) = value else { return };
 
         let name = name.as_str();
-        let warning = Warning { message: self.advice_on_foreign_key(name), cause: value.to_owned() };
+        let warning = Warning {
+            message: self.advice_on_foreign_key(name),
+            cause: value.to_owned(),
+        };
         risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
     }
 
@@ -450,7 +535,9 @@ impl<'a> Waiting<'a> {
 
     fn advice_on_foreign_key(&self, name: &str) -> String {
         let key = format!("{}{name}", self.fleet.prefix);
-        format!("the key {key:?} seems to be no lock; if it is other data, use another name or --prefix")
+        format!(
+            "the key {key:?} seems to be no lock; if it is other data, use another name or --prefix"
+        )
     }
 
     /// Reports what the client waits for, until it is dropped.
@@ -460,17 +547,26 @@ impl<'a> Waiting<'a> {
         } else if report.json || !io::stderr().is_terminal() {
             self.log(report).await
         } else {
-            self.show(if report.verbose { FIRST_INSPECTION } else { NOTICEABLE_WAIT }).await
+            self.show(if report.verbose {
+                FIRST_INSPECTION
+            } else {
+                NOTICEABLE_WAIT
+            })
+            .await
         }
     }
 
-    /// Writes log lines about the wait: after 5 s and then every minute, or from the start with `--verbose`.
-    /// Reports restarted nodes at once, because they keep the lock from every client.
+    /// Writes log lines about the wait: after 5 s and then every minute, or from the start with
+    /// `--verbose`. Reports restarted nodes at once, because they keep the lock from every client.
     async fn log(&self, report: &Report) -> Infallible {
         let began = Instant::now();
         let guard = self.restart_guard();
         let mut has_reported_withheld = guard.is_none();
-        let mut due = if report.verbose { Duration::ZERO } else { LOG_DELAY };
+        let mut due = if report.verbose {
+            Duration::ZERO
+        } else {
+            LOG_DELAY
+        };
         sleep(FIRST_INSPECTION).await;
         loop {
             let waited = began.elapsed();
@@ -482,12 +578,15 @@ impl<'a> Waiting<'a> {
                     .as_ref()
                     .ok()
                     .map(|inspection| Withheld::of(inspection, guard).seen_by(&token));
-                let blocking = withheld.filter(|withheld| !has_reported_withheld && withheld.blocks_quorum());
+                let blocking =
+                    withheld.filter(|withheld| !has_reported_withheld && withheld.blocks_quorum());
                 if let Some(withheld) = blocking {
                     has_reported_withheld = true;
                     let advice = self.advice_on_long_guard().unwrap_or_default();
-                    let message =
-                        format!("waiting for lock {name:?}: {withheld}{}{advice}", self.first_use());
+                    let message = format!(
+                        "waiting for lock {name:?}: {withheld}{}{advice}",
+                        self.first_use()
+                    );
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);
@@ -522,7 +621,11 @@ impl<'a> Waiting<'a> {
             };
             facts["waiting"] = queue.waiting_in_json();
         }
-        report.note_with("waiting", &format!("still waiting for lock {name:?} after {so_far}: {why}"), facts);
+        report.note_with(
+            "waiting",
+            &format!("still waiting for lock {name:?} after {so_far}: {why}"),
+            facts,
+        );
     }
 
     /// Shows a status line at a terminal, after `quiet`. Dropping the future clears the line.
@@ -533,7 +636,8 @@ impl<'a> Waiting<'a> {
         let updating = async {
             loop {
                 let (name, inspection) = self.inspect().await;
-                let why = inspection.map_or_else(|error| error.to_string(), |found| self.obstacle(&found));
+                let why = inspection
+                    .map_or_else(|error| error.to_string(), |found| self.obstacle(&found));
                 let (name, so_far) = (names::shown(name), began.elapsed().as_secs());
                 line.set(one_line(&format!("waiting for {name} ({so_far} s): {why}")));
                 sleep(INSPECT_INTERVAL).await;
@@ -557,12 +661,17 @@ impl<'a> Waiting<'a> {
         match inspection.state() {
             // The first waiter has the lock of this name.
             LockState::Held(first) if self.slots.is_some() && !self.tokens.has(first.token()) => {
-                format!("{position}behind {first}, who waits for a slot or holds the lock without --slots")
+                format!(
+                    "{position}behind {first}, who waits for a slot or holds the lock without --slots"
+                )
             }
             LockState::Free | LockState::Held(_) | LockState::Contended
                 if self.slots.is_some() && !withheld.blocks_quorum() =>
             {
-                format!("not enough of {} slots are free", self.slots.unwrap_or_default())
+                format!(
+                    "not enough of {} slots are free",
+                    self.slots.unwrap_or_default()
+                )
             }
             LockState::Held(holder) if holder.token() != token => {
                 format!("{position}{}", holder::in_few_words(&holder))
@@ -584,7 +693,11 @@ impl<'a> Waiting<'a> {
                 let total = inspection.nodes().len();
                 match total {
                     1 => format!("cannot reach {}", silent.join(", ")),
-                    _ => format!("cannot reach {} of {total} nodes: {}", silent.len(), silent.join(", ")),
+                    _ => format!(
+                        "cannot reach {} of {total} nodes: {}",
+                        silent.len(),
+                        silent.join(", ")
+                    ),
                 }
             }
             _ => format!("{position}no client has a majority yet"),
@@ -592,8 +705,8 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// When the next log line is due: 5 s after the beginning, and then every minute. `waited` is the time of the
-/// last one.
+/// When the next log line is due: 5 s after the beginning, and then every minute. `waited` is the
+/// time of the last one.
 const fn next_log_line(waited: Duration) -> Duration {
     match waited.as_secs().checked_sub(LOG_DELAY.as_secs()) {
         None => LOG_DELAY,
@@ -623,7 +736,13 @@ mod tests {
     #[test]
     fn a_guard_does_not_renew_a_hold_that_ends_with_its_first_lease() {
         let expiry = Duration::from_secs(20);
-        let renews = |at_most| HoldPolicy::Renewed { at_least: None, at_most }.renews(expiry);
+        let renews = |at_most| {
+            HoldPolicy::Renewed {
+                at_least: None,
+                at_most,
+            }
+            .renews(expiry)
+        };
         assert!(renews(None) && renews(Some(expiry * 2)));
         assert!(!renews(Some(expiry)) && !HoldPolicy::UntilExpiry.renews(expiry));
     }

@@ -12,8 +12,8 @@ use futures_util::FutureExt;
 
 use crate::cli::{self, Cli, Command};
 use crate::commands::{
-    ask, completions, doctor, force_unlock, hold, jobs, lead, leader, lease, ls, man, once, run, schedule,
-    status,
+    ask, completions, doctor, force_unlock, hold, jobs, lead, leader, lease, ls, man, once, run,
+    schedule, status,
 };
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
@@ -46,7 +46,8 @@ pub(crate) fn main() -> ExitCode {
         }
         // The caller may read stderr only after the exit, or never.
         (Ok(command), _)
-            if !exit.is_error() && (command.run().is_some() || matches!(command, Command::Hold(_))) =>
+            if !exit.is_error()
+                && (command.run().is_some() || matches!(command, Command::Hold(_))) =>
         {
             log::flush_unless_full(LOG_PATIENCE);
         }
@@ -80,13 +81,21 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
             | Command::Completions { .. }
     );
     // A closed pipe, as in `redsync ls | head`, needs no message.
-    let exit = if is_read_only && failure.is_broken_pipe() { failure.exit } else { report.failure(failure) };
+    let exit = if is_read_only && failure.is_broken_pipe() {
+        failure.exit
+    } else {
+        report.failure(failure)
+    };
     let code_is_answer = match command {
         Command::Status(args) => args.exit_code,
         Command::Jobs(args) => args.check,
         command => matches!(command, Command::Leader(_) | Command::Doctor),
     };
-    if code_is_answer { exit.without_code_1() } else { exit }
+    if code_is_answer {
+        exit.without_code_1()
+    } else {
+        exit
+    }
 }
 
 fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
@@ -97,7 +106,9 @@ fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
         command => {
             cli::limits::check(command)?;
             has_room_for_files()?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
             let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
             let outcome = runtime.block_on(execute_with_nodes(cli, report));
             // Does not wait for the replies of a hung node.
@@ -107,8 +118,8 @@ fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
     }
 }
 
-/// Checks that this process can open enough files, because tokio panics if it cannot open those it needs for
-/// signals.
+/// Checks that this process can open enough files, because tokio panics if it cannot open those it
+/// needs for signals.
 fn has_room_for_files() -> Result<(), Failure> {
     let mut files = Vec::new();
     for _ in 0..FILES_AT_START {
@@ -136,7 +147,8 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
         let outcome = manage(&fleet, cli, report).await;
         return finish(&fleet, &cli.command, outcome).await;
     }
-    // Before the first request to a node: from here on, no signal ends this process while it holds a lock.
+    // Before the first request to a node: from here on, no signal ends this process while it holds
+    // a lock.
     let mut signals = Signals::listen(match &cli.command {
         command if command.run().is_some_and(|run| run.signal_command_only) => OnReload::Ignore,
         Command::Lead(_) => OnReload::EndAndSay,
@@ -156,7 +168,8 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
     }
 }
 
-/// As [`open`], but a signal also ends a read that blocks, as of a nodes file or a certificate that is a pipe.
+/// As [`open`], but a signal also ends a read that blocks, as of a nodes file or a certificate that
+/// is a pipe.
 async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
     let mut opening = pin!(open(cli, report));
     poll_fn(|context| signals::interruptible(|| opening.as_mut().poll(context))).await
@@ -180,7 +193,10 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Flee
         args.wait = args.wait.map(|wait| wait.saturating_sub(waited));
     }
     let owner = command.acquire().and_then(|args| args.owner.clone());
-    let among_machines = command.run().filter(|_| !matches!(command, Command::Run(_))).map(|run| &*run.name);
+    let among_machines = command
+        .run()
+        .filter(|_| !matches!(command, Command::Run(_)))
+        .map(|run| &*run.name);
     let fleet = nodes::open(nodes, &settings, owner.as_deref(), among_machines, report).await?;
     if command.acquire().is_some() {
         last_store::remember(
@@ -219,17 +235,25 @@ async fn take_lock(
         never = reaper.reap() => match never {},
     };
     if let Command::Once(once) = command {
-        // Waits until the record of the run is on all nodes. On a bare majority, the loss of one node would
-        // let the job run again.
+        // Waits until the record of the run is on all nodes. On a bare majority, the loss of one
+        // node would let the job run again.
         let _ = signals
-            .or_signal(fleet.wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX)).map(Ok))
+            .or_signal(
+                fleet
+                    .wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX))
+                    .map(Ok),
+            )
             .await;
     }
     Ok(exit)
 }
 
 /// Runs a subcommand that looks at locks, or changes one that it has not taken.
-async fn manage(fleet: &Fleet, Cli { command, global }: &Cli, report: &Report) -> Result<Exit, Failure> {
+async fn manage(
+    fleet: &Fleet,
+    Cli { command, global }: &Cli,
+    report: &Report,
+) -> Result<Exit, Failure> {
     match command {
         Command::Leader(args) => leader::leader(fleet, args, report).await,
         Command::Extend(args) => lease::extend(fleet, global, args, report).await,
@@ -246,7 +270,11 @@ async fn manage(fleet: &Fleet, Cli { command, global }: &Cli, report: &Report) -
 }
 
 /// Warns of unfit nodes beside `work`, which does not wait for that.
-async fn with_health_warnings<T>(work: impl Future<Output = T>, fleet: &Fleet, report: &Report) -> T {
+async fn with_health_warnings<T>(
+    work: impl Future<Output = T>,
+    fleet: &Fleet,
+    report: &Report,
+) -> T {
     tokio::select! {
         // First, so that the warnings come before the result.
         biased;
@@ -256,7 +284,11 @@ async fn with_health_warnings<T>(work: impl Future<Output = T>, fleet: &Fleet, r
 }
 
 /// Gives the background tasks time to release leases, also those of a cancelled attempt.
-async fn finish(fleet: &Fleet, command: &Command, outcome: Result<Exit, Failure>) -> Result<Exit, Failure> {
+async fn finish(
+    fleet: &Fleet,
+    command: &Command,
+    outcome: Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
     // A failed `unlock` has released nothing, so there is nothing to wait for.
     if !matches!((command, &outcome), (Command::Unlock(_), Err(_))) {
         let within = match &outcome {
@@ -273,10 +305,11 @@ async fn finish(fleet: &Fleet, command: &Command, outcome: Result<Exit, Failure>
 /// How long warnings may delay the exit. The manual states this value.
 const LOG_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The file descriptors that the runtime, the local store and the start of a command need. Each node needs
-/// one more, and reports its own failure.
+/// The file descriptors that the runtime, the local store and the start of a command need. Each
+/// node needs one more, and reports its own failure.
 const FILES_AT_START: usize = 16;
 
-/// After a signal, redsync should end soon. This is enough to send every release, though not always to get
-/// the replies. A local store gets the usual time, because this process itself writes the release.
+/// After a signal, redsync should end soon. This is enough to send every release, though not always
+/// to get the replies. A local store gets the usual time, because this process itself writes the
+/// release.
 const DRAIN_AFTER_SIGNAL: Duration = Duration::from_millis(100);

@@ -1,8 +1,9 @@
 //! Exit codes. [`CODES`] explains them to users.
 //!
-//! The numbers from 64 to 78 follow `sysexits.h`; 126 and 127 follow the shell. redsync exits with 73, 77 or
-//! 78 at once, because waiting does not help. It exits with 69 only at the end of the wait. The command's own
-//! code may be any of these; only redsync's line on stderr tells them apart.
+//! The numbers from 64 to 78 follow `sysexits.h`; 126 and 127 follow the shell. redsync exits with
+//! 73, 77 or 78 at once, because waiting does not help. It exits with 69 only at the end of the
+//! wait. The command's own code may be any of these; only redsync's line on stderr tells them
+//! apart.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
@@ -38,8 +39,14 @@ pub(crate) const CODES: &[(&str, &str)] = &[
         "74",
         "The lock was lost under `hold`, or while the command ran. redsync ended the command, unless --on-lost warn.",
     ),
-    ("75", "The lock was still taken when the wait ended. -E sets another code."),
-    ("77", "Servers refuse this client: wrong password or user, or missing permissions."),
+    (
+        "75",
+        "The lock was still taken when the wait ended. -E sets another code.",
+    ),
+    (
+        "77",
+        "Servers refuse this client: wrong password or user, or missing permissions.",
+    ),
     (
         "78",
         "The nodes cannot hold locks: not Redis, a Sentinel, a cluster member, wrong TLS setting, no such database.",
@@ -55,7 +62,10 @@ pub(crate) const CODES: &[(&str, &str)] = &[
         "Any other failure, such as `unlock` after the lease has expired. For `status --exit-code`: the lock is free. For \
          `leader`: no candidate leads. For `doctor`: a majority of nodes can keep locks, but there are errors or warnings.",
     ),
-    ("other", "For `run`: the command's own code. The command may also exit with a code of this table."),
+    (
+        "other",
+        "For `run`: the command's own code. The command may also exit with a code of this table.",
+    ),
 ];
 
 /// How redsync ends.
@@ -91,13 +101,17 @@ impl Exit {
     /// The exit for an error of the library.
     pub(crate) fn of(error: &Error) -> Self {
         match error {
-            Error::Taken { operation: Operation::Lock, .. } => Self::Taken,
+            Error::Taken {
+                operation: Operation::Lock,
+                ..
+            } => Self::Taken,
             _ => match error.kind() {
                 ErrorKind::NoQuorum if error.remedy().is_some() => Self::needing(error.remedy()),
                 // `ValidityExhausted`: the nodes replied too late, so they count as unreachable.
                 ErrorKind::NoQuorum | ErrorKind::ValidityExhausted => Self::NoQuorum,
                 ErrorKind::Invalid | ErrorKind::WouldDeadlock => Self::Usage,
-                // Includes `Lost` for `extend` and `unlock`. `Self::Lost` is only for a command that ran.
+                // Includes `Lost` for `extend` and `unlock`. `Self::Lost` is only for a command
+                // that ran.
                 _ => Self::Failure,
             },
         }
@@ -115,7 +129,11 @@ impl Exit {
 
     /// Replaces 1 by 71, for the subcommands where 1 is a result and not a failure.
     pub(crate) fn without_code_1(self) -> Self {
-        if self == Self::Failure { Self::System } else { self }
+        if self == Self::Failure {
+            Self::System
+        } else {
+            self
+        }
     }
 
     /// The signal that ended the wait or the command.
@@ -129,7 +147,10 @@ impl Exit {
 
     /// True if a line on stderr explains this exit.
     pub(crate) const fn is_error(self) -> bool {
-        !matches!(self, Self::Success | Self::Signal(_) | Self::CtrlC | Self::Command(_))
+        !matches!(
+            self,
+            Self::Success | Self::Signal(_) | Self::CtrlC | Self::Command(_)
+        )
     }
 
     fn code(self) -> i32 {

@@ -14,7 +14,12 @@ fn durations() {
             Ok(duration) => {
                 assert!(!duration.is_zero());
                 assert!(!redsync_proto::words::in_words(duration).is_empty());
-                assert_eq!(duration::parse(&spelled(duration)), Ok(duration), "{}", spelled(duration));
+                assert_eq!(
+                    duration::parse(&spelled(duration)),
+                    Ok(duration),
+                    "{}",
+                    spelled(duration)
+                );
             }
             Err(reason) => assert!(!reason.is_empty()),
         }
@@ -31,12 +36,16 @@ fn spelled(duration: Duration) -> String {
 /// The line that `unlock -` and `extend -` read.
 #[test]
 fn lease_lines() {
-    fuzz("lease lines", include_str!("fuzz/lease_lines.txt"), |input| {
-        let line = String::from_utf8_lossy(input);
-        match lease_text::lease_in(&line) {
-            Ok(lease) => assert_eq!(lease.to_string().parse(), Ok(lease)),
-            // Errors must not contain the token, because it gives control of the lock.
-            Err(failure) => assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}"),
-        }
-    });
+    fuzz(
+        "lease lines",
+        include_str!("fuzz/lease_lines.txt"),
+        |input| {
+            let line = String::from_utf8_lossy(input);
+            match lease_text::lease_in(&line) {
+                Ok(lease) => assert_eq!(lease.to_string().parse(), Ok(lease)),
+                // Errors must not contain the token, because it gives control of the lock.
+                Err(failure) => assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}"),
+            }
+        },
+    );
 }

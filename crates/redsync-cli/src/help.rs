@@ -9,8 +9,8 @@ pub(crate) struct Example {
     pub(crate) script: &'static str,
 }
 
-/// `tests/examples.rs` runs each of them: with commands that succeed, with commands that fail, and while the
-/// lock is taken.
+/// `tests/examples.rs` runs each of them: with commands that succeed, with commands that fail, and
+/// while the lock is taken.
 pub(crate) const EXAMPLES: &[Example] = &[
     ONCE,
     RUN,
@@ -40,9 +40,18 @@ pub(crate) const EXAMPLES: &[Example] = &[
         script: "redsync run --slots 3 reports make report",
     },
     LOCK,
-    Example { purpose: "Who holds the lock, and who waits for it?", script: "redsync status backup" },
-    Example { purpose: "Which locks are held?", script: "redsync ls 'nightly-*'" },
-    Example { purpose: "Can the nodes keep locks, and what has to change?", script: "redsync doctor" },
+    Example {
+        purpose: "Who holds the lock, and who waits for it?",
+        script: "redsync status backup",
+    },
+    Example {
+        purpose: "Which locks are held?",
+        script: "redsync ls 'nightly-*'",
+    },
+    Example {
+        purpose: "Can the nodes keep locks, and what has to change?",
+        script: "redsync doctor",
+    },
 ];
 
 pub(crate) const ONCE: Example = Example {
@@ -88,15 +97,27 @@ pub(crate) const ENVIRONMENT: Table = &[
         "The text that all keys begin with, unless --prefix is given. `run --prefix` sets it for its command, unless you have set \
          it.",
     ),
-    ("REDSYNC_INHERITED_PREFIX", "`run` sets this to the same value if it has set REDSYNC_PREFIX."),
-    ("REDSYNC_RESTART_GUARD", "on or off, unless --restart-guard is given."),
-    ("REDSYNC_MAX_EXPIRY", "The longest expiry of any client, unless --max-expiry is given."),
+    (
+        "REDSYNC_INHERITED_PREFIX",
+        "`run` sets this to the same value if it has set REDSYNC_PREFIX.",
+    ),
+    (
+        "REDSYNC_RESTART_GUARD",
+        "on or off, unless --restart-guard is given.",
+    ),
+    (
+        "REDSYNC_MAX_EXPIRY",
+        "The longest expiry of any client, unless --max-expiry is given.",
+    ),
     (
         "REDSYNC_CONFIRM_GRANTS",
         "on: a waiter confirms each hand-over with the node, at the cost of one more round trip. Use it if other users \
          may publish on the server.",
     ),
-    ("XDG_STATE_HOME, HOME", "The place of the file for local locks: see Files."),
+    (
+        "XDG_STATE_HOME, HOME",
+        "The place of the file for local locks: see Files.",
+    ),
     (
         "REDSYNC_NAME, REDSYNC_TOKEN, REDSYNC_FENCE",
         "`run` sets these for its command: the lock's name, the holder's token, and its fence. The fence grows from \

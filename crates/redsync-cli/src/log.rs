@@ -1,8 +1,8 @@
 //! stderr, written by a thread of its own.
 //!
-//! SAFETY RULE (protocol §11): while a lock is held or awaited, nothing waits for stderr. A pipe that nobody
-//! reads, or a terminal after Ctrl-S, would otherwise stop the renewal. stderr itself stays blocking, because
-//! other processes share that flag.
+//! SAFETY RULE (protocol §11): while a lock is held or awaited, nothing waits for stderr. A pipe
+//! that nobody reads, or a terminal after Ctrl-S, would otherwise stop the renewal. stderr itself
+//! stays blocking, because other processes share that flag.
 
 use std::collections::VecDeque;
 use std::io;
@@ -68,8 +68,11 @@ impl Queue {
     }
 }
 
-static QUEUE: Mutex<Queue> =
-    Mutex::new(Queue { texts: VecDeque::new(), has_writer: false, is_writing: false });
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    texts: VecDeque::new(),
+    has_writer: false,
+    is_writing: false,
+});
 static CHANGED: Condvar = Condvar::new();
 
 fn queue() -> MutexGuard<'static, Queue> {
@@ -110,11 +113,14 @@ fn write_all(text: &str) {
 /// True if stderr takes a line, or fails, `within` that time.
 fn has_room(within: Option<Duration>) -> bool {
     let within = within.map(|within| Timespec::try_from(within).unwrap_or_default());
-    poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], within.as_ref()) != Ok(0)
+    poll(
+        &mut [PollFd::new(&io::stderr(), PollFlags::OUT)],
+        within.as_ref(),
+    ) != Ok(0)
 }
 
-/// How long a caller lets an idle writer work, so that a line comes before the output that follows it, such
-/// as the command's.
+/// How long a caller lets an idle writer work, so that a line comes before the output that follows
+/// it, such as the command's.
 const HEAD_START: Duration = Duration::from_millis(10);
 
 /// Beyond this many texts, the oldest are dropped. The manual states this value.

@@ -1,9 +1,10 @@
 //! The `redsync` command: `flock(1)` for a fleet.
 //!
-//! `cli` parses the command line, `store` opens the nodes, and `dispatch` calls the subcommand, which has a
-//! file in `commands`. `acquire` takes the lock, and `process` runs the user's program under it; comments
-//! call that program *the command*. `report` words all output, `log` writes stderr, and `exit` has the exit
-//! codes. `sys` has what differs between Linux and other kinds of Unix.
+//! `cli` parses the command line, `store` opens the nodes, and `dispatch` calls the subcommand,
+//! which has a file in `commands`. `acquire` takes the lock, and `process` runs the user's program
+//! under it; comments call that program *the command*. `report` words all output, `log` writes
+//! stderr, and `exit` has the exit codes. `sys` has what differs between Linux and other kinds of
+//! Unix.
 
 #[cfg(unix)]
 mod acquire;

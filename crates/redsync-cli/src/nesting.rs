@@ -1,8 +1,8 @@
 //! Detects a deadlock with the locks that enclosing `run` commands hold.
 //!
-//! Such a holder waits for its command, so the command must not wait for the same lock. Each `run` therefore
-//! adds its lock and token to an environment variable. A process may outlive the lock and keep the variable,
-//! so redsync checks on the nodes that the token still holds the lock.
+//! Such a holder waits for its command, so the command must not wait for the same lock. Each `run`
+//! therefore adds its lock and token to an environment variable. A process may outlive the lock and
+//! keep the variable, so redsync checks on the nodes that the token still holds the lock.
 
 use std::env;
 
@@ -26,7 +26,9 @@ pub(crate) struct Enclosing(Vec<(String, String)>);
 
 impl Enclosing {
     pub(crate) fn from_environment() -> Self {
-        let held = env::var(HELD).map(|held| Self::parse(&held)).unwrap_or_default();
+        let held = env::var(HELD)
+            .map(|held| Self::parse(&held))
+            .unwrap_or_default();
         let innermost = env::var(NAME).ok().zip(env::var(TOKEN).ok());
         held.with(innermost)
     }
@@ -49,9 +51,13 @@ impl Enclosing {
     }
 
     /// The variable's value for a command that runs under these locks too.
-    pub(crate) fn and<'a>(self, locks: impl IntoIterator<Item = (&'a LockName, &'a Token)>) -> String {
-        let pair =
-            |(name, token): (&LockName, &Token)| Some((name.as_str().to_owned(), token.as_str().to_owned()));
+    pub(crate) fn and<'a>(
+        self,
+        locks: impl IntoIterator<Item = (&'a LockName, &'a Token)>,
+    ) -> String {
+        let pair = |(name, token): (&LockName, &Token)| {
+            Some((name.as_str().to_owned(), token.as_str().to_owned()))
+        };
         let pairs = locks.into_iter().map(pair).fold(self, Self::with).0;
         let mut length = 0;
         let fits = |pair: &&(String, String)| {
@@ -62,8 +68,8 @@ impl Enclosing {
         json!(pairs[first..]).to_string()
     }
 
-    /// True if an enclosing `run` holds the lock `name` with `token`. For a shared lock, the nodes show
-    /// [`Token::READERS`] instead of a reader's own token.
+    /// True if an enclosing `run` holds the lock `name` with `token`. For a shared lock, the nodes
+    /// show [`Token::READERS`] instead of a reader's own token.
     fn has(&self, name: &str, token: &str) -> bool {
         let is_reader = |own: &str| Token::from_text(own).is_ok_and(|own| own.is_shared());
         let is_own = |own: &str| own == token || token == Token::READERS && is_reader(own);
@@ -78,7 +84,9 @@ pub(crate) async fn refuse_deadlock(fleet: &Fleet, name: &str) -> Result<(), Fai
         return Ok(());
     }
     // Without a quorum, the attempt to lock reports the error.
-    let Ok(inspection) = fleet.redsync.inspect(name).await else { return Ok(()) };
+    let Ok(inspection) = fleet.redsync.inspect(name).await else {
+        return Ok(());
+    };
     match inspection.holder() {
         Some(holder) if enclosing.has(name, holder.token()) => Err(Failure::new(
             Exit::Usage,
@@ -91,19 +99,24 @@ pub(crate) async fn refuse_deadlock(fleet: &Fleet, name: &str) -> Result<(), Fai
     }
 }
 
-/// Fails if enclosing `run` commands hold so many slots of a semaphore that `permits` can never be free.
+/// Fails if enclosing `run` commands hold so many slots of a semaphore that `permits` can never be
+/// free.
 pub(crate) async fn refuse_full(
     fleet: &Fleet,
     name: &str,
     (slots, permits): (u32, u32),
 ) -> Result<(), Failure> {
     let enclosing = Enclosing::from_environment();
-    let Ok(name) = LockName::new(name) else { return Ok(()) };
+    let Ok(name) = LockName::new(name) else {
+        return Ok(());
+    };
     let mut held = 0;
     for slot in (0..slots).filter_map(|slot| name.slot(slot).ok()) {
         if enclosing.0.iter().any(|(held, _)| held == slot.as_str())
             && let Ok(inspection) = fleet.redsync.inspect(&slot).await
-            && inspection.holder().is_some_and(|holder| enclosing.has(slot.as_str(), holder.token()))
+            && inspection
+                .holder()
+                .is_some_and(|holder| enclosing.has(slot.as_str(), holder.token()))
         {
             held += 1;
         }
@@ -120,8 +133,8 @@ pub(crate) async fn refuse_full(
     }
 }
 
-/// The longest value of the variable, because the kernel limits it to 128 KiB. Deeper nesting drops the
-/// outermost locks.
+/// The longest value of the variable, because the kernel limits it to 128 KiB. Deeper nesting drops
+/// the outermost locks.
 const MAX_BYTES: usize = 100_000;
 
 #[cfg(test)]
@@ -129,7 +142,12 @@ mod tests {
     use super::*;
 
     fn enclosing(pairs: &[(&str, &str)]) -> Enclosing {
-        Enclosing(pairs.iter().map(|(name, token)| ((*name).to_owned(), (*token).to_owned())).collect())
+        Enclosing(
+            pairs
+                .iter()
+                .map(|(name, token)| ((*name).to_owned(), (*token).to_owned()))
+                .collect(),
+        )
     }
 
     #[test]
@@ -137,7 +155,10 @@ mod tests {
         let name = LockName::new("a,b=\"c\"]\n[\u{1f512}").unwrap();
         let token = Token::from_text("t@web-1:7").unwrap();
         let written = enclosing(&[("outer", "o")]).and([(&name, &token)]);
-        assert_eq!(Enclosing::parse(&written), enclosing(&[("outer", "o"), (name.as_str(), "t@web-1:7")]));
+        assert_eq!(
+            Enclosing::parse(&written),
+            enclosing(&[("outer", "o"), (name.as_str(), "t@web-1:7")])
+        );
     }
 
     #[test]

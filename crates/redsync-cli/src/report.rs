@@ -1,5 +1,5 @@
-//! Output: results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand returns a
-//! [`Failure`], callers add context to it, and [`Report`] prints it once.
+//! Output: results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand
+//! returns a [`Failure`], callers add context to it, and [`Report`] prints it once.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -22,13 +22,20 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) const fn new(json: bool, quiet: bool) -> Self {
-        Self { json, quiet, verbose: false }
+        Self {
+            json,
+            quiet,
+            verbose: false,
+        }
     }
 
-    /// The same, but without notes unless stderr is a terminal or `--verbose` is set, because cron mails all
-    /// output.
+    /// The same, but without notes unless stderr is a terminal or `--verbose` is set, because cron
+    /// mails all output.
     pub(crate) fn if_interactive(self) -> Self {
-        Self { quiet: self.quiet || !(self.verbose || io::stderr().is_terminal()), ..self }
+        Self {
+            quiet: self.quiet || !(self.verbose || io::stderr().is_terminal()),
+            ..self
+        }
     }
 
     /// Prints a line of the result.
@@ -36,27 +43,45 @@ impl Report {
     /// # Errors
     ///
     /// If stdout is closed or full. `println!` would panic.
-    pub(crate) fn result(&self, text: impl Display, json: impl FnOnce() -> Value) -> Result<(), Failure> {
-        let line = if self.json { json().to_string() } else { text.to_string() };
+    pub(crate) fn result(
+        &self,
+        text: impl Display,
+        json: impl FnOnce() -> Value,
+    ) -> Result<(), Failure> {
+        let line = if self.json {
+            json().to_string()
+        } else {
+            text.to_string()
+        };
         print(&format!("{line}\n"))
     }
 
-    /// Prints why redsync fails, and returns the exit code. With `--quiet`, a taken lock shows only in the
-    /// exit code, as with flock(1).
+    /// Prints why redsync fails, and returns the exit code. With `--quiet`, a taken lock shows only
+    /// in the exit code, as with flock(1).
     pub(crate) fn failure(&self, failure: &Failure) -> Exit {
         let is_silent = self.quiet && matches!(failure.exit, Exit::Taken | Exit::Conflict(_));
-        if let Some(Explanation { kind, message, nodes, remedy, facts, .. }) =
-            failure.explanation.as_ref().filter(|_| !is_silent)
+        if let Some(Explanation {
+            kind,
+            message,
+            nodes,
+            remedy,
+            facts,
+            ..
+        }) = failure.explanation.as_ref().filter(|_| !is_silent)
         {
             let message = shortened(message);
             if self.json {
                 let mut object =
                     json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
-                facts.iter().for_each(|(name, value)| object[*name] = value.clone());
+                facts
+                    .iter()
+                    .for_each(|(name, value)| object[*name] = value.clone());
                 write_line(&object);
             } else {
                 match cause_and_remedy(&one_line(&message)) {
-                    (cause, Some(remedy)) => write_line(&format_args!("redsync: {cause}\n  {remedy}")),
+                    (cause, Some(remedy)) => {
+                        write_line(&format_args!("redsync: {cause}\n  {remedy}"))
+                    }
                     (cause, None) => write_line(&format_args!("redsync: {cause}")),
                 }
             }
@@ -143,12 +168,19 @@ impl Failure {
 
     /// A failure without a message, for a signal: its sender knows the reason.
     pub(crate) const fn silent(exit: Exit) -> Self {
-        Self { exit, explanation: None }
+        Self {
+            exit,
+            explanation: None,
+        }
     }
 
     /// The program that reads stdout has ended, as in `redsync ls | head`.
     fn broken_pipe() -> Self {
-        let mut failure = Self::new(Exit::Failure, "output", "cannot write to stdout: its reader has ended");
+        let mut failure = Self::new(
+            Exit::Failure,
+            "output",
+            "cannot write to stdout: its reader has ended",
+        );
         if let Some(explanation) = &mut failure.explanation {
             explanation.is_broken_pipe = true;
         }
@@ -156,7 +188,9 @@ impl Failure {
     }
 
     pub(crate) fn is_broken_pipe(&self) -> bool {
-        self.explanation.as_ref().is_some_and(|explanation| explanation.is_broken_pipe)
+        self.explanation
+            .as_ref()
+            .is_some_and(|explanation| explanation.is_broken_pipe)
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Self {
@@ -185,7 +219,9 @@ impl Failure {
 
     /// True if `redsync doctor` is the next step.
     pub(crate) fn needs_doctor(&self) -> bool {
-        self.explanation.as_ref().is_some_and(|explanation| explanation.needs_doctor)
+        self.explanation
+            .as_ref()
+            .is_some_and(|explanation| explanation.needs_doctor)
     }
 
     /// Ends the message with the next step.
@@ -251,14 +287,16 @@ impl From<InvalidLease> for Failure {
 
 /// Returns `error` as the end of a warning, with the next step if the nodes gave no quorum.
 pub(crate) fn with_next_step(error: &Error) -> String {
-    format!("{error}{}", if needs_doctor(error) { RUN_DOCTOR } else { "" })
+    format!(
+        "{error}{}",
+        if needs_doctor(error) { RUN_DOCTOR } else { "" }
+    )
 }
 
-/// True if no quorum replied. Missing permissions are an exception: their message ends with a command to
-/// copy.
+/// True if no quorum replied. Missing permissions are an exception: their message ends with a
+/// command to copy.
 fn needs_doctor(error: &Error) -> bool {
-    let has_acl_command =
-        |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.has_acl_command());
+    let has_acl_command = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.has_acl_command());
     error.kind() == ErrorKind::NoQuorum && !error.nodes().iter().any(has_acl_command)
 }
 
@@ -267,10 +305,16 @@ pub(crate) const RUN_DOCTOR: &str = "; run `redsync doctor`";
 /// Writes all of `text` to stdout and flushes it.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+    let written = stdout
+        .write_all(text.as_bytes())
+        .and_then(|()| stdout.flush());
     written.map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::broken_pipe(),
-        _ => Failure::new(Exit::Failure, "output", format!("cannot write to stdout: {error}")),
+        _ => Failure::new(
+            Exit::Failure,
+            "output",
+            format!("cannot write to stdout: {error}"),
+        ),
     })
 }
 
@@ -310,7 +354,11 @@ pub(crate) fn millis(duration: Duration) -> Value {
     json!(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Replaces control characters: a line break would split the message, and others could change the terminal.
+/// Replaces control characters: a line break would split the message, and others could change the
+/// terminal.
 pub(crate) fn one_line(message: &str) -> String {
-    message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    message
+        .chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
 }

@@ -9,9 +9,15 @@ use redsync_testkit::{RedisServer, servers, wait_until};
 fn at_least_keeps_the_lock_closed_after_a_short_command() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        let first = machine.run_sh("-q --expiry 3s --at-least 3s report", "echo first >> ran; exit 4");
+        let first = machine.run_sh(
+            "-q --expiry 3s --at-least 3s report",
+            "echo first >> ran; exit 4",
+        );
         assert_eq!(first.code, Some(4), "{first}");
-        assert!(first.net < Duration::from_secs(2), "redsync waited: {first}");
+        assert!(
+            first.net < Duration::from_secs(2),
+            "redsync waited: {first}"
+        );
         let second = machine.run_sh("-q --try -E 9 report", "echo second >> ran");
         assert_eq!(second.code, Some(9), "{second}");
         let third = machine.run_sh("-q --expiry 1s report", "echo third >> ran");
@@ -24,7 +30,12 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
 fn run_refuses_a_least_hold_beyond_the_maximum_hold() {
     let outcome = Machine::new().run_sh("--at-least 1m --max-hold 10s report", "true");
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("--max-hold 10s is shorter than --at-least 60s"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("--max-hold 10s is shorter than --at-least 60s"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -40,11 +51,18 @@ fn the_lock_is_free_at_once_if_the_command_does_not_start() {
 fn redsync_says_that_at_least_is_why_restarted_nodes_do_not_vote() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
-    let names_both = |text: &str| text.contains("because of --at-least") && text.contains("`redsync once`");
+    let names_both =
+        |text: &str| text.contains("because of --at-least") && text.contains("`redsync once`");
     let refused = machine.run_sh("--try --expiry 1m --at-least 1h report", "true");
-    assert!(refused.code == Some(69) && names_both(&refused.stderr), "{refused}");
+    assert!(
+        refused.code == Some(69) && names_both(&refused.stderr),
+        "{refused}"
+    );
     let by_expiry = machine.run_sh("--try --expiry 1h --at-least 1m other", "true");
-    assert!(by_expiry.code == Some(69) && !names_both(&by_expiry.stderr), "{by_expiry}");
+    assert!(
+        by_expiry.code == Some(69) && !names_both(&by_expiry.stderr),
+        "{by_expiry}"
+    );
     let waiter = machine.start_sh("--at-least 1h third", "true");
     wait_until("the waiter says why", SOON, || names_both(&waiter.stderr()));
 }

@@ -1,4 +1,5 @@
-//! Runs the completion scripts in the shells themselves. Skips zsh and fish if they are not installed.
+//! Runs the completion scripts in the shells themselves. Skips zsh and fish if they are not
+//! installed.
 
 use std::fs;
 use std::process::Command;
@@ -13,14 +14,38 @@ fn bash_completes_a_command_where_one_begins() {
     for (line, words, completed) in [
         ("redsync run job zebra-c", "run job zebra-c", COMMAND),
         ("redsync run job -- zebra-c", "run job -- zebra-c", COMMAND),
-        ("redsync run -q --expiry 3s job --try zebra-c", "run -q --expiry 3s job --try zebra-c", COMMAND),
-        ("redsync --node x run -E 3 job zebra-c", "--node x run -E 3 job zebra-c", COMMAND),
-        ("redsync lead --once job zebra-c", "lead --once job zebra-c", COMMAND),
+        (
+            "redsync run -q --expiry 3s job --try zebra-c",
+            "run -q --expiry 3s job --try zebra-c",
+            COMMAND,
+        ),
+        (
+            "redsync --node x run -E 3 job zebra-c",
+            "--node x run -E 3 job zebra-c",
+            COMMAND,
+        ),
+        (
+            "redsync lead --once job zebra-c",
+            "lead --once job zebra-c",
+            COMMAND,
+        ),
         // As bash splits words.
-        ("redsync run orders:42 zebra-c", "run orders : 42 zebra-c", COMMAND),
-        ("redsync run --wait=3s o:42 zebra-c", "run --wait = 3s o : 42 zebra-c", COMMAND),
+        (
+            "redsync run orders:42 zebra-c",
+            "run orders : 42 zebra-c",
+            COMMAND,
+        ),
+        (
+            "redsync run --wait=3s o:42 zebra-c",
+            "run --wait = 3s o : 42 zebra-c",
+            COMMAND,
+        ),
         // The command's arguments are files, not options of redsync.
-        ("redsync run job ls lease.t", "run job ls lease.t", "lease.txt"),
+        (
+            "redsync run job ls lease.t",
+            "run job ls lease.t",
+            "lease.txt",
+        ),
         ("redsync run job ls --exp", "run job ls --exp", ""),
         // redsync's own words.
         ("redsync run job --exp", "run job --exp", "--expiry"),
@@ -112,9 +137,14 @@ fn zsh_completes_a_command_where_one_begins() {
 /// A machine with the shell's completion script, a command and a file.
 fn machine(shell: &str) -> Machine {
     let machine = Machine::new();
-    fs::write(machine.path("script"), machine.redsync(["completions", shell]).stdout).unwrap();
+    fs::write(
+        machine.path("script"),
+        machine.redsync(["completions", shell]).stdout,
+    )
+    .unwrap();
     fs::write(machine.path("lease.txt"), "").unwrap();
-    let install = format!("mkdir bin && printf '#!/bin/sh\\n' >bin/{COMMAND} && chmod +x bin/{COMMAND}");
+    let install =
+        format!("mkdir bin && printf '#!/bin/sh\\n' >bin/{COMMAND} && chmod +x bin/{COMMAND}");
     assert_eq!(finish(&mut machine.shell(&install)).code, Some(0));
     machine
 }
@@ -123,7 +153,11 @@ fn shell(machine: &Machine, words: &[&str]) -> Outcome {
     let mut command = machine.shell("exec \"$@\"");
     command.arg("sh").args(words);
     let path = std::env::var("PATH").unwrap();
-    finish(command.env("PATH", format!("{}:{path}", machine.path("bin").display())).env("TERM", "dumb"))
+    finish(
+        command
+            .env("PATH", format!("{}:{path}", machine.path("bin").display()))
+            .env("TERM", "dumb"),
+    )
 }
 
 fn is_installed(shell: &str) -> bool {

@@ -10,7 +10,10 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 /// Starts `redsync run` as the first process of a PID namespace.
 #[track_caller]
 fn start_as_first(machine: &Machine, script: &str) -> Running {
-    assert!(geteuid().is_root(), "these tests make PID namespaces: run them as root, as CI does");
+    assert!(
+        geteuid().is_root(),
+        "these tests make PID namespaces: run them as root, as CI does"
+    );
     let script = format!(
         "exec unshare --pid --fork --mount-proc --kill-child $redsync run -q backup -- sh -c '{script}'"
     );
@@ -44,7 +47,10 @@ fn redsync_reaps_orphans() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn redsync_reaps_orphans_without_proc() {
-    assert!(geteuid().is_root(), "this test makes PID namespaces: run it as root, as CI does");
+    assert!(
+        geteuid().is_root(),
+        "this test makes PID namespaces: run it as root, as CI does"
+    );
     // The local store needs /proc.
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
@@ -78,9 +84,14 @@ fn redsync_keeps_the_commands_status_among_many_orphans() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn redsync_forwards_signals() {
-    for (signal, name) in [(Signal::TERM, "TERM"), (Signal::INT, "INT"), (Signal::HUP, "HUP")] {
+    for (signal, name) in [
+        (Signal::TERM, "TERM"),
+        (Signal::INT, "INT"),
+        (Signal::HUP, "HUP"),
+    ] {
         let machine = Machine::new();
-        let script = format!(r#"trap "exit 7" {name}; echo $$ > pid; while :; do sleep 0.02; done"#);
+        let script =
+            format!(r#"trap "exit 7" {name}; echo $$ > pid; while :; do sleep 0.02; done"#);
         let running = start_as_first(&machine, &script);
         machine.wait_for_file("pid");
         kill_process(first_of(&running), signal).unwrap();
@@ -112,7 +123,9 @@ fn redsync_reaps_inherited_children_while_it_waits() {
     let script = "sleep 0.3 & echo $! > inherited; exec $redsync run -q backup -- true";
     let running = Running::start(&mut machine.shell(script));
     let inherited = machine.wait_for_file("inherited");
-    wait_until("it is reaped", SOON, || !Path::new("/proc").join(&inherited).exists());
+    wait_until("it is reaped", SOON, || {
+        !Path::new("/proc").join(&inherited).exists()
+    });
     running.signal(Signal::TERM);
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(143), "{outcome}");

@@ -28,8 +28,13 @@ fn count(machine: &Machine) {
         for _ in 0..PROCESSES {
             scope.spawn(|| {
                 for _ in 0..rounds {
-                    let outcome = machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
-                    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+                    let outcome =
+                        machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
+                    assert_eq!(
+                        (outcome.code, outcome.stderr.as_str()),
+                        (Some(0), ""),
+                        "{outcome}"
+                    );
                 }
             });
         }
@@ -47,7 +52,8 @@ fn other_processes_continue_after_the_expiry_of_a_killed_holder() {
         for _ in 1..PROCESSES {
             scope.spawn(|| {
                 for _ in 0..5 {
-                    let outcome = machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
+                    let outcome =
+                        machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
                     assert_eq!(outcome.code, Some(0), "{outcome}");
                 }
             });

@@ -1,13 +1,13 @@
-//! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can take
-//! locks.
+//! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can
+//! take locks.
 
 use std::time::Duration;
 
 use crate::support::{Machine, Outcome, SOON, finish};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{
-    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch, servers,
-    wait_until,
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch,
+    servers, wait_until,
 };
 use serde_json::Value;
 
@@ -30,11 +30,17 @@ fn doctor(machine: &Machine) -> (Option<i32>, String) {
 fn without_facts(text: &str) -> String {
     let line = |line: &str| match line.split_once(" (") {
         Some((node, facts)) if !line.starts_with(' ') => {
-            format!("{node}{}\n", facts.split_once(')').map_or("", |(_, rest)| rest))
+            format!(
+                "{node}{}\n",
+                facts.split_once(')').map_or("", |(_, rest)| rest)
+            )
         }
         _ => format!("{line}\n"),
     };
-    text.trim_start_matches("nodes from REDSYNC_NODES\n").lines().map(line).collect()
+    text.trim_start_matches("nodes from REDSYNC_NODES\n")
+        .lines()
+        .map(line)
+        .collect()
 }
 
 /// Runs `doctor --json`. Returns the whole object, and the kinds of all findings on nodes.
@@ -42,10 +48,17 @@ fn without_facts(text: &str) -> String {
 fn in_json(machine: &Machine) -> (Value, Vec<String>) {
     let outcome = machine.redsync(["doctor", "--json"]);
     let object = object(&outcome);
-    let findings =
-        object["nodes"].as_array().unwrap().iter().flat_map(|node| node["findings"].as_array().unwrap());
+    let findings = object["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|node| node["findings"].as_array().unwrap());
     let kinds = findings.map(|finding| {
-        format!("{} {}", finding["severity"].as_str().unwrap(), finding["kind"].as_str().unwrap())
+        format!(
+            "{} {}",
+            finding["severity"].as_str().unwrap(),
+            finding["kind"].as_str().unwrap()
+        )
     });
     let kinds = kinds.collect();
     (object, kinds)
@@ -65,14 +78,32 @@ fn three_sound_servers_exit_with_0() {
     assert_eq!(doctor(&machine), (Some(0), text));
 
     let (object, kinds) = in_json(&machine);
-    assert_eq!((&object["can_lock"], kinds.len()), (&true.into(), 0), "{object}");
+    assert_eq!(
+        (&object["can_lock"], kinds.len()),
+        (&true.into(), 0),
+        "{object}"
+    );
     let node = &object["nodes"][0];
-    assert_eq!((&node["node"], &node["keeps_locks"]), (&a.into(), &true.into()), "{object}");
-    assert!(node["server"].is_string() && node["round_trip_ms"].as_f64().unwrap() > 0.0, "{object}");
-    assert!(node["clock_ahead_ms"].as_i64().unwrap().abs() < 1000, "{object}");
+    assert_eq!(
+        (&node["node"], &node["keeps_locks"]),
+        (&a.into(), &true.into()),
+        "{object}"
+    );
+    assert!(
+        node["server"].is_string() && node["round_trip_ms"].as_f64().unwrap() > 0.0,
+        "{object}"
+    );
+    assert!(
+        node["clock_ahead_ms"].as_i64().unwrap().abs() < 1000,
+        "{object}"
+    );
 
     let quiet = machine.redsync(["doctor", "--quiet"]);
-    assert_eq!((quiet.code, quiet.stdout.as_str(), quiet.stderr.as_str()), (Some(0), "", ""), "{quiet}");
+    assert_eq!(
+        (quiet.code, quiet.stdout.as_str(), quiet.stderr.as_str()),
+        (Some(0), "", ""),
+        "{quiet}"
+    );
     for server in &servers {
         assert_eq!(server.keys(), [""; 0], "doctor changes nothing");
     }
@@ -82,7 +113,10 @@ fn three_sound_servers_exit_with_0() {
 fn the_operating_page_shows_the_real_output() {
     let (_, example) = TROUBLESHOOTING.split_once("$ redsync doctor\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
-    let evicting = sound().config("maxmemory", "100mb").config("maxmemory-policy", "allkeys-lru").start();
+    let evicting = sound()
+        .config("maxmemory", "100mb")
+        .config("maxmemory-policy", "allkeys-lru")
+        .start();
     let servers = [sound().start(), evicting, sound().start()];
     servers[2].kill();
     let mut shown = without_facts(example);
@@ -92,11 +126,19 @@ fn the_operating_page_shows_the_real_output() {
     let machine = Machine::with_nodes(&servers);
     assert_eq!(doctor(&machine), (Some(1), shown.clone()));
     let (object, kinds) = in_json(&machine);
-    assert_eq!(kinds, ["error unreachable", "warning evicts_keys"], "{object}");
+    assert_eq!(
+        kinds,
+        ["error unreachable", "warning evicts_keys"],
+        "{object}"
+    );
 
     let quiet = without_facts(&machine.redsync(["doctor", "-q"]).stdout);
     let sound = format!("{}: ok\n", servers[0].url());
-    assert_eq!(quiet, shown.replace(&sound, ""), "quiet leaves out what is well");
+    assert_eq!(
+        quiet,
+        shown.replace(&sound, ""),
+        "quiet leaves out what is well"
+    );
 }
 
 #[test]
@@ -111,7 +153,11 @@ fn a_server_that_is_listed_twice_exits_with_64_like_every_command() {
     assert_eq!(doctor(&machine), (Some(64), text));
     assert_eq!(machine.redsync(["lock", "job"]).code, Some(64));
     let (object, kinds) = in_json(&machine);
-    assert_eq!((kinds, &object["can_lock"]), (vec!["error duplicate".to_owned()], &false.into()), "{object}");
+    assert_eq!(
+        (kinds, &object["can_lock"]),
+        (vec!["error duplicate".to_owned()], &false.into()),
+        "{object}"
+    );
 }
 
 #[test]
@@ -123,17 +169,34 @@ fn a_replica_exits_with_69() {
         "  error: it is a replica of 127.0.0.1:{}, and grants no locks\n    fix: name an independent server instead\n",
         primary.port()
     );
-    assert_eq!((code, text), (Some(69), format!("{}\n{error}no lock can be taken\n", replica.url())));
-    assert_eq!(in_json(&Machine::with_nodes([&replica])).1, ["error replica"]);
+    assert_eq!(
+        (code, text),
+        (
+            Some(69),
+            format!("{}\n{error}no lock can be taken\n", replica.url())
+        )
+    );
+    assert_eq!(
+        in_json(&Machine::with_nodes([&replica])).1,
+        ["error replica"]
+    );
 
     // Its primary keeps locks, but a failover may lose them.
-    wait_until("the replica is online", SOON, || primary.info("replication").contains("state=online"));
+    wait_until("the replica is online", SOON, || {
+        primary.info("replication").contains("state=online")
+    });
     let (code, text) = doctor(&Machine::with_nodes([&primary]));
     let note = "  note: it has replicas: if one takes over this address, it may grant a lock that is still held\n    \
                 fix: if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write \
                 redis+sentinel://\n  note: after a failover, it may still grant locks until it notices\n    \
                 fix: set min-replicas-to-write 1 and min-replicas-max-lag 1\n";
-    assert_eq!((code, text), (Some(0), format!("{}\n{note}the node can keep locks\n", primary.url())));
+    assert_eq!(
+        (code, text),
+        (
+            Some(0),
+            format!("{}\n{note}the node can keep locks\n", primary.url())
+        )
+    );
 }
 
 #[test]
@@ -154,25 +217,37 @@ fn restarted_servers_exit_with_69_until_they_vote() {
     let (code, text) = doctor(&machine);
     assert_eq!(code, Some(69), "{text}");
     assert_eq!(
-        text.matches("\n  note: it restarted or took over, and its vote counts again in ").count(),
+        text.matches("\n  note: it restarted or took over, and its vote counts again in ")
+            .count(),
         3,
         "{text}"
     );
-    assert!(text.lines().last().unwrap().starts_with("no lock can be taken for another "), "{text}");
+    assert!(
+        text.lines()
+            .last()
+            .unwrap()
+            .starts_with("no lock can be taken for another "),
+        "{text}"
+    );
     let (object, kinds) = in_json(&machine);
     assert_eq!(
         (kinds, &object["can_lock"]),
         (vec!["note restarted".to_owned(); 3], &false.into()),
         "{object}"
     );
-    assert!((1..8100).contains(&object["nodes"][2]["withheld_for_ms"].as_u64().unwrap()), "{object}");
+    assert!(
+        (1..8100).contains(&object["nodes"][2]["withheld_for_ms"].as_u64().unwrap()),
+        "{object}"
+    );
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 fn a_clock_that_is_an_hour_ahead_is_a_warning() {
     // The clock stands still, so the test has half a minute.
-    let ahead = sound().driven_clock(SystemClock.wall_micros() + 3_630_000_000).start();
+    let ahead = sound()
+        .driven_clock(SystemClock.wall_micros() + 3_630_000_000)
+        .start();
     let servers = [sound().start(), sound().start(), ahead];
     let machine = Machine::with_nodes(&servers);
     let (code, text) = doctor(&machine);
@@ -182,7 +257,11 @@ fn a_clock_that_is_an_hour_ahead_is_a_warning() {
         servers[2].url()
     );
     assert!(text.starts_with(&warning), "{text}");
-    assert_eq!((code, text.matches(": ok\n").count()), (Some(1), 2), "{text}");
+    assert_eq!(
+        (code, text.matches(": ok\n").count()),
+        (Some(1), 2),
+        "{text}"
+    );
     let (object, kinds) = in_json(&machine);
     assert_eq!(kinds, ["warning clock"]);
     assert!(
@@ -199,7 +278,11 @@ fn if_all_clocks_are_ahead_this_machines_is_wrong() {
     let (code, text) = doctor(&Machine::with_nodes(&servers));
     let note = "this machine\n  note: its clock is 1 h 0 min behind all nodes: locks work, but `status` shows wrong times\n";
     assert!(text.contains(note), "{text}");
-    assert_eq!((code, text.matches(": ok\n").count()), (Some(0), 2), "{text}");
+    assert_eq!(
+        (code, text.matches(": ok\n").count()),
+        (Some(0), 2),
+        "{text}"
+    );
 }
 
 #[test]
@@ -208,10 +291,19 @@ fn a_cluster_member_exits_with_78() {
     let machine = Machine::with_nodes([&member]);
     let error = "  error: it is a member of a cluster, and keeps only some of the locks\n    \
                  fix: write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once\n";
-    assert_eq!(doctor(&machine), (Some(78), format!("{}\n{error}no lock can be taken\n", member.url())));
+    assert_eq!(
+        doctor(&machine),
+        (
+            Some(78),
+            format!("{}\n{error}no lock can be taken\n", member.url())
+        )
+    );
     let (object, kinds) = in_json(&machine);
     assert_eq!(kinds, ["error cluster_member"]);
-    assert_eq!(object["nodes"][0]["findings"][0]["remedy"], "node", "{object}");
+    assert_eq!(
+        object["nodes"][0]["findings"][0]["remedy"], "node",
+        "{object}"
+    );
 }
 
 #[test]
@@ -228,7 +320,10 @@ fn a_wrong_password_exits_with_77_if_a_majority_refuses_it() {
     let (code, text) = doctor(&urls(2));
     let error = "\n  error: wrong user or password (WRONGPASS ";
     assert_eq!((code, text.matches(error).count()), (Some(77), 2), "{text}");
-    assert!(text.ends_with("no lock can be taken: 1 of 3 nodes can keep locks; a majority is 2\n"), "{text}");
+    assert!(
+        text.ends_with("no lock can be taken: 1 of 3 nodes can keep locks; a majority is 2\n"),
+        "{text}"
+    );
     assert!(!text.contains("wrong@"), "{text}");
     let (code, text) = doctor(&urls(1));
     assert_eq!((code, text.matches(error).count()), (Some(1), 1), "{text}");
@@ -240,38 +335,79 @@ fn a_black_hole_among_the_nodes_delays_the_answer_by_less_than_5_s() {
     let servers: Vec<RedisServer> = (0..3).map(|_| sound().start()).collect();
     let proxy = Proxy::before(&servers[2]);
     proxy.black_hole();
-    let machine = Machine::with_urls(&format!("{},{},{}", servers[0].url(), servers[1].url(), proxy.url()));
+    let machine = Machine::with_urls(&format!(
+        "{},{},{}",
+        servers[0].url(),
+        servers[1].url(),
+        proxy.url()
+    ));
     let (code, text) = doctor(&machine);
-    let error = format!("{}\n  error: it accepts connections but sends nothing within 3s; ", proxy.url());
+    let error = format!(
+        "{}\n  error: it accepts connections but sends nothing within 3s; ",
+        proxy.url()
+    );
     assert!(text.starts_with(&error), "{text}");
-    assert_eq!((code, text.matches(": ok\n").count()), (Some(1), 2), "{text}");
+    assert_eq!(
+        (code, text.matches(": ok\n").count()),
+        (Some(1), 2),
+        "{text}"
+    );
     let began = Stopwatch::start();
     assert_eq!(in_json(&machine).1, ["error unreachable"]);
-    assert!(began.net() < Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(
+        began.net() < Duration::from_secs(5),
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[test]
 fn the_fix_for_missing_permissions_suffices() {
-    let server = sound().user("ann", "secret", "~job* &* +@all -zadd -publish -del").start();
+    let server = sound()
+        .user("ann", "secret", "~job* &* +@all -zadd -publish -del")
+        .start();
     let machine = Machine::with_urls(&format!("redis://ann:secret@{}", server.address()));
     let error = "  error: user ann lacks permissions to take and release locks\n    fix: ACL SETUSER ann +del +zadd\n";
     let node = server.url();
-    assert_eq!(doctor(&machine), (Some(77), format!("{node}\n{error}no lock can be taken\n")));
+    assert_eq!(
+        doctor(&machine),
+        (Some(77), format!("{node}\n{error}no lock can be taken\n"))
+    );
     server.command(&["ACL", "SETUSER", "ann", "+del", "+zadd"]);
 
     let warning = "  warning: it does not notify waiters, so they get a free lock up to a third of its expiry late\n    \
                    fix: ACL SETUSER ann +publish &redsync:grants:*\n";
-    assert_eq!(doctor(&machine), (Some(1), format!("{node}\n{warning}the node can keep locks\n")));
+    assert_eq!(
+        doctor(&machine),
+        (
+            Some(1),
+            format!("{node}\n{warning}the node can keep locks\n")
+        )
+    );
     server.command(&["ACL", "SETUSER", "ann", "+publish"]);
-    assert_eq!(doctor(&machine), (Some(0), format!("{node}: ok\nthe node can keep locks\n")));
+    assert_eq!(
+        doctor(&machine),
+        (Some(0), format!("{node}: ok\nthe node can keep locks\n"))
+    );
 }
 
 #[test]
 fn the_documented_permissions_suffice_for_doctor() {
-    let (_, rules) = SERVERS.split_once("ACL SETUSER redsync on >PASSWORD").unwrap();
-    let rules = rules.split_once("```").unwrap().0.split_whitespace().collect::<Vec<_>>().join(" ");
+    let (_, rules) = SERVERS
+        .split_once("ACL SETUSER redsync on >PASSWORD")
+        .unwrap();
+    let rules = rules
+        .split_once("```")
+        .unwrap()
+        .0
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     let server = sound().user("redsync", "secret", rules).start();
-    let (code, text) = doctor(&Machine::with_urls(&format!("redis://redsync:secret@{}", server.address())));
+    let (code, text) = doctor(&Machine::with_urls(&format!(
+        "redis://redsync:secret@{}",
+        server.address()
+    )));
     assert_eq!((code, text.contains(": ok\n")), (Some(0), true), "{text}");
 }
 
@@ -280,17 +416,31 @@ fn a_local_store_shows_its_file_its_mode_and_the_free_space() {
     let machine = Machine::new();
     let outcome = machine.redsync(["doctor"]);
     let path = machine.path("state/redsync/locks.db");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
-    assert!(outcome.stdout.contains(&format!(" only: {} (mode 0600, ", path.display())), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
     assert!(
-        outcome.stdout.ends_with("B free): ok\nthe store can keep locks, for this machine only\n"),
+        outcome
+            .stdout
+            .contains(&format!(" only: {} (mode 0600, ", path.display())),
+        "{outcome}"
+    );
+    assert!(
+        outcome
+            .stdout
+            .ends_with("B free): ok\nthe store can keep locks, for this machine only\n"),
         "{outcome}"
     );
 
     // No file may grow, as on a full disk.
     let script = "(trap '' XFSZ; ulimit -f 0; $redsync doctor; echo \"code $?\") | cat";
     let full = finish(&mut machine.shell(script));
-    assert!(full.stdout.ends_with("\nno lock can be taken\ncode 73\n"), "{full}");
+    assert!(
+        full.stdout.ends_with("\nno lock can be taken\ncode 73\n"),
+        "{full}"
+    );
 
     let url = "sqlite:///no/such/directory/locks.db";
     let (code, text) = doctor(&Machine::with_urls(url));
@@ -302,35 +452,70 @@ fn a_local_store_shows_its_file_its_mode_and_the_free_space() {
 fn each_primary_of_a_cluster_is_examined() {
     let cluster = Cluster::start();
     let evicting = cluster.server(1);
-    evicting.command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru"]);
+    evicting.command(&[
+        "CONFIG",
+        "SET",
+        "maxmemory",
+        "1gb",
+        "maxmemory-policy",
+        "allkeys-lru",
+    ]);
     let machine = Machine::with_urls(&cluster.url());
     let guarded = machine.redsync(["doctor", "--restart-guard", "on"]);
-    assert_eq!(guarded.code, Some(69), "a new cluster does not vote yet: {guarded}");
+    assert_eq!(
+        guarded.code,
+        Some(69),
+        "a new cluster does not vote yet: {guarded}"
+    );
     let (code, text) = doctor(&machine);
-    assert_eq!(code, Some(1), "without the restart guard, `run` gets a lock at once: {text}");
-    let warnings: Vec<&str> = text.lines().filter(|line| line.starts_with("  warning")).collect();
+    assert_eq!(
+        code,
+        Some(1),
+        "without the restart guard, `run` gets a lock at once: {text}"
+    );
+    let warnings: Vec<&str> = text
+        .lines()
+        .filter(|line| line.starts_with("  warning"))
+        .collect();
     let evicts = format!("  warning: {}: it evicts keys", evicting.address());
     assert!(
         text.contains("less than 10s (cluster-node-timeout 1000)\n    fix: use --expiry 10s\n"),
         "{text}"
     );
-    assert!(matches!(warnings.as_slice(), [one] if one.starts_with(&evicts)), "{text}");
+    assert!(
+        matches!(warnings.as_slice(), [one] if one.starts_with(&evicts)),
+        "{text}"
+    );
 }
 
 #[test]
 fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
-    let member = Quirk::Answers("CLUSTER INFO", "cluster_size:3\r\ncluster_slots_ok:16384\r\n");
-    let before_a_cluster =
-        Provider::Envoy.quirks().into_iter().filter(|it| !matches!(it, Quirk::Refuses("CLUSTER", _)));
-    let all =
-        [Provider::Twemproxy.quirks(), Provider::Envoy.quirks(), before_a_cluster.chain([member]).collect()];
+    let member = Quirk::Answers(
+        "CLUSTER INFO",
+        "cluster_size:3\r\ncluster_slots_ok:16384\r\n",
+    );
+    let before_a_cluster = Provider::Envoy
+        .quirks()
+        .into_iter()
+        .filter(|it| !matches!(it, Quirk::Refuses("CLUSTER", _)));
+    let all = [
+        Provider::Twemproxy.quirks(),
+        Provider::Envoy.quirks(),
+        before_a_cluster.chain([member]).collect(),
+    ];
     for quirks in all {
         let shards = servers(2);
         let front = Front::before_shards(&shards, &quirks);
         let machine = Machine::with_urls(&front.url());
         let (code, text) = doctor(&machine);
-        assert!(code == Some(0) && text.contains("cannot see restarts, replicas or eviction"), "{text}");
-        assert_eq!(in_json(&machine).1, ["note no_subscription", "note cautious"]);
+        assert!(
+            code == Some(0) && text.contains("cannot see restarts, replicas or eviction"),
+            "{text}"
+        );
+        assert_eq!(
+            in_json(&machine).1,
+            ["note no_subscription", "note cautious"]
+        );
     }
 }
 
@@ -338,22 +523,35 @@ fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
 fn dragonfly_gets_a_remedy_for_restarts_that_it_has() {
     let dragonfly = Provider::Dragonfly.start();
     let (code, text) = doctor(&Machine::with_urls(&dragonfly.url()));
-    assert!(code == Some(1) && text.contains("fix: turn the restart guard on\n"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("fix: turn the restart guard on\n"),
+        "{text}"
+    );
 }
 
 #[test]
 fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
     let sentinels = Sentinels::start();
     let primary = sentinels.server(0);
-    let writable = sound().config("replica-read-only", "no").replica_of(primary).start();
+    let writable = sound()
+        .config("replica-read-only", "no")
+        .replica_of(primary)
+        .start();
     for (url, finding) in [
         (sentinels.url("mymaster"), "warning failover"),
         (format!("{}?failover=on", primary.url()), "note failover"),
-        (format!("{}?failover=off", writable.url()), "warning replica"),
+        (
+            format!("{}?failover=off", writable.url()),
+            "warning replica",
+        ),
     ] {
         let machine = Machine::with_urls(&url);
         let (kinds, status) = (in_json(&machine).1, machine.redsync(["status", "job"]));
         assert!(kinds.iter().any(|kind| kind == finding), "{url}: {kinds:?}");
-        assert_eq!(status.stderr.contains("unfit to hold locks"), finding.starts_with("warning"), "{status}");
+        assert_eq!(
+            status.stderr.contains("unfit to hold locks"),
+            finding.starts_with("warning"),
+            "{status}"
+        );
     }
 }

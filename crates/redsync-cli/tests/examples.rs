@@ -1,5 +1,6 @@
-//! Runs every example of the help, the manual page and the README: with commands that succeed, with commands
-//! that fail, and while another client holds the lock. The tests find new examples by themselves.
+//! Runs every example of the help, the manual page and the README: with commands that succeed, with
+//! commands that fail, and while another client holds the lock. The tests find new examples by
+//! themselves.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -17,9 +18,13 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 fn every_example_succeeds_and_releases_its_lock() {
     let site = Site::new();
     let is_about_store = |line: &str| {
-        ["this machine only", "took it elsewhere last", "the nodes are new"]
-            .iter()
-            .any(|it| line.contains(it))
+        [
+            "this machine only",
+            "took it elsewhere last",
+            "the nodes are new",
+        ]
+        .iter()
+        .any(|it| line.contains(it))
     };
     for example in all() {
         let outcome = site.run(&example.script());
@@ -44,7 +49,10 @@ fn every_example_succeeds_and_releases_its_lock() {
 fn every_example_passes_on_its_commands_failure() {
     let site = Site::new();
     let mut tried = 0;
-    for example in all().into_iter().filter(|example| !example.stubs().is_empty()) {
+    for example in all()
+        .into_iter()
+        .filter(|example| !example.stubs().is_empty())
+    {
         let outcome = site.run(&format!("export STUB_EXIT=3\n{}", example.script()));
         assert_eq!(outcome.code, Some(3), "{example:?}: {outcome}");
         assert_eq!(site.take_log(), example.stubs()[..1], "{example:?}");
@@ -58,12 +66,24 @@ fn every_example_passes_on_its_commands_failure() {
 fn no_example_runs_its_command_while_another_client_holds_the_lock() {
     let site = Site::new();
     let mut tried = 0;
-    for example in all().into_iter().filter(|example| !example.stubs().is_empty()) {
+    for example in all()
+        .into_iter()
+        .filter(|example| !example.stubs().is_empty())
+    {
         let (name, nodes) = example.lock();
-        let held = site.run(&format!("{}redsync lock -q --owner rival {nodes} {name}", example.setup));
+        let held = site.run(&format!(
+            "{}redsync lock -q --owner rival {nodes} {name}",
+            example.setup
+        ));
         assert_eq!(held.code, Some(0), "{example:?}: {held}");
-        let unlock = format!("{}redsync unlock {nodes} '{}'", example.setup, held.stdout.trim());
-        let gives_up = ["--try", "--wait"].iter().any(|option| example.text.contains(option));
+        let unlock = format!(
+            "{}redsync unlock {nodes} '{}'",
+            example.setup,
+            held.stdout.trim()
+        );
+        let gives_up = ["--try", "--wait"]
+            .iter()
+            .any(|option| example.text.contains(option));
         if gives_up {
             let outcome = site.run(&shortly(&example.script()));
             let code = if example.text.contains("-E 0") { 0 } else { 75 };
@@ -74,7 +94,9 @@ fn no_example_runs_its_command_while_another_client_holds_the_lock() {
         } else {
             let waiter = site.start(&example.script());
             let look = format!("{}redsync status -q --json {nodes} {name}", example.setup);
-            wait_until("the example waits", SOON, || site.run(&look).stdout.contains("\"waiting\":1"));
+            wait_until("the example waits", SOON, || {
+                site.run(&look).stdout.contains("\"waiting\":1")
+            });
             assert_eq!(site.take_log(), [""; 0], "{example:?}");
             assert_eq!(site.run(&unlock).code, Some(0), "{example:?}");
             let outcome = waiter.outcome();
@@ -90,10 +112,17 @@ fn no_example_runs_its_command_while_another_client_holds_the_lock() {
 #[test]
 fn the_lock_example_fails_if_its_lease_expires_too_early() {
     let site = Site::new();
-    let example = all().into_iter().find(|example| example.text.contains("redsync lock")).unwrap();
+    let example = all()
+        .into_iter()
+        .find(|example| example.text.contains("redsync lock"))
+        .unwrap();
     // The store has a quarter of the expiry for each answer, also to `unlock`.
-    let outcome =
-        site.run(&example.text.replace("--expiry 1h", "--expiry 1500ms").replace("./deploy", "sleep 2"));
+    let outcome = site.run(
+        &example
+            .text
+            .replace("--expiry 1h", "--expiry 1500ms")
+            .replace("./deploy", "sleep 2"),
+    );
     assert_eq!(outcome.code, Some(1), "{outcome}");
     assert!(outcome.stderr.contains("it has expired"), "{outcome}");
 }
@@ -101,9 +130,12 @@ fn the_lock_example_fails_if_its_lease_expires_too_early() {
 #[test]
 fn the_manual_has_all_examples_of_the_help() {
     let site = Site::new();
-    let scripts = |examples: Vec<Example>| examples.into_iter().map(|example| example.text).collect();
-    let (help, manual): (BTreeSet<String>, BTreeSet<String>) =
-        (scripts(of_help(&site.help(""))), scripts(of_manual(&site.manual())));
+    let scripts =
+        |examples: Vec<Example>| examples.into_iter().map(|example| example.text).collect();
+    let (help, manual): (BTreeSet<String>, BTreeSet<String>) = (
+        scripts(of_help(&site.help(""))),
+        scripts(of_manual(&site.manual())),
+    );
     assert!(help.len() == 2 && help.is_subset(&manual), "{help:?}");
     let lock: BTreeSet<String> = scripts(of_help(&site.help("lock")));
     assert!(lock.len() == 1 && lock.is_subset(&manual), "{lock:?}");
@@ -112,11 +144,17 @@ fn the_manual_has_all_examples_of_the_help() {
 #[test]
 fn rustdoc_compiles_the_rust_examples_of_the_readme() {
     let readme = read("README.md");
-    let fences: Vec<&str> =
-        readme.lines().map(str::trim).filter(|line| line.starts_with("```rust")).collect();
+    let fences: Vec<&str> = readme
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("```rust"))
+        .collect();
     assert!(!fences.is_empty(), "the README has no Rust");
     for fence in fences {
-        assert!(!fence.contains("ignore") && !fence.contains("text"), "{fence} is not compiled");
+        assert!(
+            !fence.contains("ignore") && !fence.contains("text"),
+            "{fence} is not compiled"
+        );
     }
     let library = read("crates/redsync/src/doctests.rs");
     assert!(
@@ -142,15 +180,24 @@ impl Example {
     fn stubs(&self) -> Vec<&'static str> {
         let is_word = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         let words = self.text.split(|c| !is_word(c));
-        words.filter_map(|word| STUBS.into_iter().find(|stub| *stub == word)).collect()
+        words
+            .filter_map(|word| STUBS.into_iter().find(|stub| *stub == word))
+            .collect()
     }
 
     /// The name of the example's lock, and its `--node` options.
     fn lock(&self) -> (&str, String) {
-        let mut words = self.text.split_whitespace().skip_while(|word| !word.ends_with("redsync")).skip(2);
+        let mut words = self
+            .text
+            .split_whitespace()
+            .skip_while(|word| !word.ends_with("redsync"))
+            .skip(2);
         let mut nodes = String::new();
         loop {
-            match words.next().unwrap_or_else(|| panic!("no lock in {self:?}")) {
+            match words
+                .next()
+                .unwrap_or_else(|| panic!("no lock in {self:?}"))
+            {
                 "--node" => write!(nodes, " --node {}", words.next().unwrap()).unwrap(),
                 "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "--unknown" | "-E" => {
                     _ = words.next();
@@ -183,7 +230,9 @@ fn all() -> Vec<Example> {
 /// Parses the section `Examples:` of a help text. A comment comes before each example.
 fn of_help(help: &str) -> Vec<Example> {
     let after = help.split("\nExamples:\n").nth(1).unwrap_or_default();
-    let lines = after.lines().take_while(|line| line.is_empty() || line.starts_with("  "));
+    let lines = after
+        .lines()
+        .take_while(|line| line.is_empty() || line.starts_with("  "));
     let mut examples = Vec::new();
     let mut is_new = true;
     for line in lines.filter(|line| !line.is_empty()) {
@@ -193,7 +242,10 @@ fn of_help(help: &str) -> Vec<Example> {
             Some(Example { text, .. }) if !is_new => write!(text, "\n{line}").unwrap(),
             _ => {
                 is_new = false;
-                examples.push(Example { setup: String::new(), text: line.to_owned() });
+                examples.push(Example {
+                    setup: String::new(),
+                    text: line.to_owned(),
+                });
             }
         }
     }
@@ -202,8 +254,17 @@ fn of_help(help: &str) -> Vec<Example> {
 
 /// Parses the section EXAMPLES of the manual page. Each example is between `.nf` and `.fi`.
 fn of_manual(page: &str) -> Vec<Example> {
-    let section = page.split("\n.SH EXAMPLES\n").nth(1).unwrap().split("\n.SH ").next().unwrap();
-    let blocks = section.split("\n.nf\n").skip(1).map(|block| block.split("\n.fi\n").next().unwrap());
+    let section = page
+        .split("\n.SH EXAMPLES\n")
+        .nth(1)
+        .unwrap()
+        .split("\n.SH ")
+        .next()
+        .unwrap();
+    let blocks = section
+        .split("\n.nf\n")
+        .skip(1)
+        .map(|block| block.split("\n.fi\n").next().unwrap());
     let plain = |block: &str| {
         let mut text = block.to_owned();
         for (roff, character) in [
@@ -219,24 +280,37 @@ fn of_manual(page: &str) -> Vec<Example> {
         }
         text
     };
-    blocks.map(|block| Example { setup: String::new(), text: plain(block) }).collect()
+    blocks
+        .map(|block| Example {
+            setup: String::new(),
+            text: plain(block),
+        })
+        .collect()
 }
 
-/// Parses the shell blocks of a page: each line is an example. `export` lines apply to the following
-/// lines.
+/// Parses the shell blocks of a page: each line is an example. `export` lines apply to the
+/// following lines.
 fn of_page(path: &str) -> Vec<Example> {
     let page = read(path);
     let mut examples = Vec::new();
-    for block in page.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()) {
+    for block in page
+        .split("```sh\n")
+        .skip(1)
+        .map(|block| block.split("```").next().unwrap())
+    {
         assert!(!block.starts_with("#!"), "no test runs the script {block}");
         let mut setup = String::new();
         for line in block.lines().filter(|line| !line.is_empty()) {
             if line.starts_with("export ") {
                 writeln!(setup, "{line}").unwrap();
             } else {
-                // Tests must not write to the machine's shared store. `local_stores` tests that option.
+                // Tests must not write to the machine's shared store. `local_stores` tests that
+                // option.
                 let text = line.replace("--machine", "--node sqlite://$PWD/machine.db");
-                examples.push(Example { setup: setup.clone(), text });
+                examples.push(Example {
+                    setup: setup.clone(),
+                    text,
+                });
             }
         }
     }
@@ -248,7 +322,16 @@ fn of_crontab() -> Example {
     let readme = read("README.md");
     let mut lines = readme.split_once("```crontab\n").unwrap().1.lines();
     let setup = format!("export {}\n", lines.next().unwrap());
-    Example { setup, text: lines.next().unwrap().splitn(6, ' ').last().unwrap().to_owned() }
+    Example {
+        setup,
+        text: lines
+            .next()
+            .unwrap()
+            .splitn(6, ' ')
+            .last()
+            .unwrap()
+            .to_owned(),
+    }
 }
 
 /// Shortens the waits in a script. A wait that ends before the first answer would exit with 69.
@@ -256,13 +339,18 @@ fn shortly(script: &str) -> String {
     let mut words: Vec<&str> = script.split(' ').collect();
     for at in 1..words.len() {
         if words[at - 1] == "--wait" {
-            words[at] = if words[at].ends_with(')') { "700ms)" } else { "700ms" };
+            words[at] = if words[at].ends_with(')') {
+                "700ms)"
+            } else {
+                "700ms"
+            };
         }
     }
     words.join(" ")
 }
 
-/// The commands in the examples. A stub replaces each: it logs its name and exits with `$STUB_EXIT`.
+/// The commands in the examples. A stub replaces each: it logs its name and exits with
+/// `$STUB_EXIT`.
 const STUBS: [&str; 5] = ["pg_dump", "make", "./deploy", "./smoke-test", "./backup.sh"];
 
 /// A machine with the examples' commands and nodes.
@@ -274,19 +362,39 @@ struct Site {
 impl Site {
     fn new() -> Self {
         // `redsync doctor` warns of servers that forget locks in a restart.
-        let servers = (0..3).map(|_| RedisServer::builder().persistent().start()).collect();
-        let site = Self { machine: Machine::new(), servers };
+        let servers = (0..3)
+            .map(|_| RedisServer::builder().persistent().start())
+            .collect();
+        let site = Self {
+            machine: Machine::new(),
+            servers,
+        };
         fs::create_dir_all(site.machine.path("bin")).unwrap();
         fs::create_dir_all(site.machine.path("scripts")).unwrap();
-        symlink(env!("CARGO_BIN_EXE_redsync"), site.machine.path("bin/redsync")).unwrap();
+        symlink(
+            env!("CARGO_BIN_EXE_redsync"),
+            site.machine.path("bin/redsync"),
+        )
+        .unwrap();
         fs::create_dir_all(site.machine.path(".cargo")).unwrap();
         symlink(site.machine.path("bin"), site.machine.path(".cargo/bin")).unwrap();
         for stub in STUBS {
-            let file = if stub.starts_with('.') { stub.to_owned() } else { format!("bin/{stub}") };
-            site.program(&file, &format!("echo {stub} >>\"$SITE/log\"; exit \"${{STUB_EXIT:-0}}\""));
+            let file = if stub.starts_with('.') {
+                stub.to_owned()
+            } else {
+                format!("bin/{stub}")
+            };
+            site.program(
+                &file,
+                &format!("echo {stub} >>\"$SITE/log\"; exit \"${{STUB_EXIT:-0}}\""),
+            );
         }
-        // The stubs only check that the repository has these files. They do not build or test it again.
-        site.program("scripts/test", &format!("test -x {ROOT}/scripts/test && echo tested"));
+        // The stubs only check that the repository has these files. They do not build or test it
+        // again.
+        site.program(
+            "scripts/test",
+            &format!("test -x {ROOT}/scripts/test && echo tested"),
+        );
         site.program(
             "bin/cargo",
             &format!(
@@ -310,11 +418,17 @@ impl Site {
         let mut script = script.to_owned();
         for (number, server) in self.servers.iter().enumerate() {
             let port = server.port();
-            script = script.replace(&format!("10.0.0.{}", number + 1), &format!("127.0.0.1:{port}"));
+            script = script.replace(
+                &format!("10.0.0.{}", number + 1),
+                &format!("127.0.0.1:{port}"),
+            );
         }
         let mut command = self.machine.shell(&script);
         let path = std::env::var("PATH").unwrap();
-        command.env("PATH", format!("{}:{path}", self.machine.path("bin").display()));
+        command.env(
+            "PATH",
+            format!("{}:{path}", self.machine.path("bin").display()),
+        );
         command.env("SITE", self.machine.path(""));
         command
     }
@@ -338,12 +452,28 @@ impl Site {
     /// The subcommands in the help.
     fn commands(&self) -> Vec<String> {
         let help = self.help("");
-        let section = help.split("\nCommands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
-        let lines = section.lines().filter(|line| line.starts_with("  ") && !line.starts_with("   "));
-        let commands: Vec<String> =
-            lines.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect();
-        assert!(commands.iter().any(|command| command == "lock"), "{commands:?}");
-        commands.into_iter().filter(|command| command != "help").collect()
+        let section = help
+            .split("\nCommands:\n")
+            .nth(1)
+            .unwrap()
+            .split("\n\n")
+            .next()
+            .unwrap();
+        let lines = section
+            .lines()
+            .filter(|line| line.starts_with("  ") && !line.starts_with("   "));
+        let commands: Vec<String> = lines
+            .filter_map(|line| line.split_whitespace().next())
+            .map(str::to_owned)
+            .collect();
+        assert!(
+            commands.iter().any(|command| command == "lock"),
+            "{commands:?}"
+        );
+        commands
+            .into_iter()
+            .filter(|command| command != "help")
+            .collect()
     }
 
     /// Returns the stubs that have run since the last call.
@@ -359,12 +489,20 @@ impl Site {
             // `once` and `run --slots` leave a mark.
             locks.retain(|name| !name.contains(":done:") && !name.ends_with(":slots"));
             // The rival is not the example, and its `unlock` does not wait for a slow node.
-            locks.retain(|name| !server.command(&["GET", name]).to_string().contains("@rival"));
+            locks.retain(|name| {
+                !server
+                    .command(&["GET", name])
+                    .to_string()
+                    .contains("@rival")
+            });
             assert_eq!(locks, Vec::<String>::new(), "{example:?}");
         }
         for name in ["backup", "nightly-backup", "hello", "deploy"] {
             let status = self.run(&format!("redsync status -q --json {name}"));
-            assert!(status.stdout.contains("\"state\":\"free\""), "{example:?}: {status}");
+            assert!(
+                status.stdout.contains("\"state\":\"free\""),
+                "{example:?}: {status}"
+            );
         }
     }
 }

@@ -14,7 +14,9 @@ fn a_command_keeps_its_lock_through_a_failover_and_a_waiter_gets_it_in_its_turn(
     machine.wait_for_file("held");
     let script = "echo $REDSYNC_FENCE > waited; read line < end-of-waiter";
     let waiting = machine.start_sh("--expiry 5s backup", script);
-    wait_until("the second command is in the queue", SOON, || pair.first.waiting("backup") == 1);
+    wait_until("the second command is in the queue", SOON, || {
+        pair.first.waiting("backup") == 1
+    });
     let token = pair.first.get("backup").unwrap();
     pair.fail_over();
     // More than the lease had left when the primary changed.
@@ -23,8 +25,12 @@ fn a_command_keeps_its_lock_through_a_failover_and_a_waiter_gets_it_in_its_turn(
     });
     // Several renewals: each one raises the remaining time again.
     for _ in 0..3 {
-        wait_until("the lease is due for renewal", SOON, || pair.second.pttl("backup") < 3_800);
-        wait_until("the holder renews the lease", SOON, || pair.second.pttl("backup") > 4_000);
+        wait_until("the lease is due for renewal", SOON, || {
+            pair.second.pttl("backup") < 3_800
+        });
+        wait_until("the holder renews the lease", SOON, || {
+            pair.second.pttl("backup") > 4_000
+        });
     }
     assert_eq!(pair.second.get("backup"), Some(token));
     assert_eq!(machine.read("waited"), "");

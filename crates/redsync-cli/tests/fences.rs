@@ -17,10 +17,18 @@ const COUNTER: &str = "{backup}:redsync:fence";
 #[test]
 fn each_run_gets_a_larger_fence() {
     let servers = servers(3);
-    for machine in [Machine::new(), Machine::with_nodes([&servers[0]]), Machine::with_nodes(&servers)] {
-        let fences: Vec<u64> =
-            (0..5).map(|_| number(&machine.run_sh("-q backup", "echo $REDSYNC_FENCE").stdout)).collect();
-        assert!(fences.windows(2).all(|pair| pair[0] < pair[1]), "{fences:?}");
+    for machine in [
+        Machine::new(),
+        Machine::with_nodes([&servers[0]]),
+        Machine::with_nodes(&servers),
+    ] {
+        let fences: Vec<u64> = (0..5)
+            .map(|_| number(&machine.run_sh("-q backup", "echo $REDSYNC_FENCE").stdout))
+            .collect();
+        assert!(
+            fences.windows(2).all(|pair| pair[0] < pair[1]),
+            "{fences:?}"
+        );
     }
 }
 
@@ -29,10 +37,15 @@ fn a_waiter_gets_a_larger_fence_by_a_hand_over() {
     let servers = servers(3);
     for machine in [Machine::new(), Machine::with_nodes(&servers)] {
         let go = machine.fifo("go");
-        let holder = machine.start_sh(&format!("-q {LONG}"), "echo $REDSYNC_FENCE > first; read line < go");
+        let holder = machine.start_sh(
+            &format!("-q {LONG}"),
+            "echo $REDSYNC_FENCE > first; read line < go",
+        );
         let first = number(&machine.wait_for_file("first"));
         let waiter = machine.start_sh(&format!("-q {LONG}"), "echo $REDSYNC_FENCE");
-        wait_until("it waits in the queue", SOON, || status(&machine)["waiting"] == 1);
+        wait_until("it waits in the queue", SOON, || {
+            status(&machine)["waiting"] == 1
+        });
         fs::write(go, "go\n").unwrap();
         assert_eq!(holder.outcome().code, Some(0));
         let second = waiter.outcome();
@@ -45,8 +58,13 @@ fn a_majority_of_nodes_stores_the_commands_fence() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let outcome = machine.run_sh("backup", "echo $REDSYNC_FENCE");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
-    let agree = |server: &&RedisServer| server.get(COUNTER).as_deref() == Some(outcome.stdout.trim());
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
+    let agree =
+        |server: &&RedisServer| server.get(COUNTER).as_deref() == Some(outcome.stdout.trim());
     assert!(servers.iter().filter(agree).count() >= 2, "{outcome}");
 }
 
@@ -55,23 +73,39 @@ fn no_fence_hides_an_outer_fence_from_the_command() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let script = "echo ${REDSYNC_FENCE-none}";
-        let mut command = machine.command(crate::support::run_arguments("-q --no-fence backup", script));
+        let mut command = machine.command(crate::support::run_arguments(
+            "-q --no-fence backup",
+            script,
+        ));
         let outcome = finish(command.env("REDSYNC_FENCE", "5"));
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "none\n"), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(0), "none\n"),
+            "{outcome}"
+        );
 
         let within = "exec $redsync run -q backup -- \
                       $redsync run -q --no-fence other -- sh -c 'echo ${REDSYNC_FENCE-none}'";
         let outcome = finish(&mut machine.shell(within));
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "none\n"), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(0), "none\n"),
+            "{outcome}"
+        );
     }
-    assert_eq!(server.keys(), [COUNTER], "an unfenced lock creates no counter");
+    assert_eq!(
+        server.keys(),
+        [COUNTER],
+        "an unfenced lock creates no counter"
+    );
 }
 
 #[test]
 fn an_inner_run_gets_its_own_fence() {
     let machine = Machine::new();
     fs::write(machine.path("tell"), "echo $REDSYNC_FENCE\n").unwrap();
-    let within = "exec $redsync run -q backup -- sh -c '. ./tell; exec $redsync run -q other -- sh ./tell'";
+    let within =
+        "exec $redsync run -q backup -- sh -c '. ./tell; exec $redsync run -q other -- sh ./tell'";
     let outcome = finish(&mut machine.shell(within));
     let fences: Vec<u64> = outcome.stdout.lines().map(number).collect();
     assert_eq!(fences.len(), 2, "{outcome}");
@@ -81,12 +115,23 @@ fn an_inner_run_gets_its_own_fence() {
 #[test]
 fn extend_keeps_the_fence_of_a_lease() {
     let servers = servers(3);
-    for machine in [Machine::new(), Machine::with_nodes([&servers[0]]), Machine::with_nodes(&servers)] {
+    for machine in [
+        Machine::new(),
+        Machine::with_nodes([&servers[0]]),
+        Machine::with_nodes(&servers),
+    ] {
         let locked = json(&machine.lock(&format!("-q --json {LONG}")));
-        let (lease, fence) = (locked["lease"].as_str().unwrap(), locked["fence"].as_u64().unwrap());
+        let (lease, fence) = (
+            locked["lease"].as_str().unwrap(),
+            locked["fence"].as_u64().unwrap(),
+        );
         assert!(lease.ends_with(&format!(":{fence}")), "{locked}");
 
-        let extended = json(&machine.redsync(["extend", "-q", "--json", "--expiry", "2h", lease]).stdout);
+        let extended = json(
+            &machine
+                .redsync(["extend", "-q", "--json", "--expiry", "2h", lease])
+                .stdout,
+        );
         assert_eq!(extended["fence"], fence, "{extended}");
         let longer = extended["lease"].as_str().unwrap();
         assert!(longer.ends_with(&format!(":{fence}")), "{extended}");
@@ -102,11 +147,17 @@ fn extend_keeps_the_fence_of_a_lease() {
 fn extend_adds_no_fence_to_a_lease() {
     let machine = Machine::new();
     let locked = json(&machine.lock(&format!("-q --json --no-fence {LONG}")));
-    let (lease, token) = (locked["lease"].as_str().unwrap(), locked["token"].as_str().unwrap());
+    let (lease, token) = (
+        locked["lease"].as_str().unwrap(),
+        locked["token"].as_str().unwrap(),
+    );
     assert_eq!(locked["fence"], Value::Null, "{locked}");
     assert!(lease.ends_with(&token.replace(':', "%3A")), "{locked}");
     let extended = json(&machine.redsync(["extend", "-q", "--json", lease]).stdout);
-    assert_eq!((&extended["fence"], &extended["lease"]), (&Value::Null, &locked["lease"]));
+    assert_eq!(
+        (&extended["fence"], &extended["lease"]),
+        (&Value::Null, &locked["lease"])
+    );
     assert_eq!(machine.redsync(["unlock", "-q", lease]).code, Some(0));
 }
 
@@ -119,16 +170,43 @@ fn status_shows_the_holders_fence() {
         let locked = json(&machine.lock_on_all(nodes, &format!("-q --json {LONG}")));
         let fence = &locked["fence"];
         let text = machine.redsync(["status", "-q", "backup"]);
-        assert!(first_line(&text).ends_with(&format!("Z); latest fence {fence}")), "{text}");
-        assert_eq!(text.stdout.matches("fence").count(), 1, "a node reports another fence: {text}");
+        assert!(
+            first_line(&text).ends_with(&format!("Z); latest fence {fence}")),
+            "{text}"
+        );
+        assert_eq!(
+            text.stdout.matches("fence").count(),
+            1,
+            "a node reports another fence: {text}"
+        );
         let answer = status(&machine);
-        assert_eq!((&answer["fence"], &answer["holder"]), (fence, &locked["token"]), "{answer}");
-        let counters = answer["nodes"].as_array().unwrap().iter().filter(|node| node["fence"] == *fence);
-        assert!(counters.count() > answer["nodes"].as_array().unwrap().len() / 2, "{answer}");
+        assert_eq!(
+            (&answer["fence"], &answer["holder"]),
+            (fence, &locked["token"]),
+            "{answer}"
+        );
+        let counters = answer["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|node| node["fence"] == *fence);
+        assert!(
+            counters.count() > answer["nodes"].as_array().unwrap().len() / 2,
+            "{answer}"
+        );
 
-        assert_eq!(machine.redsync(["unlock", locked["lease"].as_str().unwrap()]).code, Some(0));
+        assert_eq!(
+            machine
+                .redsync(["unlock", locked["lease"].as_str().unwrap()])
+                .code,
+            Some(0)
+        );
         let free = status(&machine);
-        assert_eq!((&free["fence"], &free["nodes"][0]["fence"]), (&Value::Null, fence), "{free}");
+        assert_eq!(
+            (&free["fence"], &free["nodes"][0]["fence"]),
+            (&Value::Null, fence),
+            "{free}"
+        );
         let free = machine.redsync(["status", "-q", "backup"]);
         assert!(!free.stdout.contains("fence"), "{free}");
     }
@@ -143,9 +221,14 @@ fn status_shows_a_fence_only_if_a_majority_agrees() {
     // Simulates a failed attempt that raised one node's counter.
     let counted = |server: &RedisServer, fence: u64| server.set(COUNTER, &fence.to_string(), None);
     counted(&servers[0], fence + 9);
-    servers[1..].iter().for_each(|server| counted(server, fence));
+    servers[1..]
+        .iter()
+        .for_each(|server| counted(server, fence));
     let sure = machine.redsync(["status", "backup"]);
-    assert!(first_line(&sure).ends_with(&format!("; latest fence {fence}")), "{sure}");
+    assert!(
+        first_line(&sure).ends_with(&format!("; latest fence {fence}")),
+        "{sure}"
+    );
 
     counted(&servers[1], fence + 5);
     servers[2].command(&["DEL", COUNTER]);
@@ -163,7 +246,11 @@ fn status_shows_a_fence_only_if_a_majority_agrees() {
         assert!(unclear.stdout.lines().any(is_said), "{said}: {unclear}");
     }
     let answer = status(&machine);
-    assert_eq!((&answer["state"], &answer["fence"]), (&"held".into(), &Value::Null), "{answer}");
+    assert_eq!(
+        (&answer["state"], &answer["fence"]),
+        (&"held".into(), &Value::Null),
+        "{answer}"
+    );
     assert_eq!(answer["nodes"][1]["fence"], fence + 5, "{answer}");
 }
 
@@ -175,7 +262,11 @@ fn status_omits_the_fence_of_an_unfenced_lock() {
     let text = machine.redsync(["status", "backup"]);
     assert!(!text.stdout.contains("fence"), "{text}");
     let answer = status(&machine);
-    assert_eq!((&answer["fence"], &answer["nodes"][0]["fence"]), (&Value::Null, &Value::Null), "{answer}");
+    assert_eq!(
+        (&answer["fence"], &answer["nodes"][0]["fence"]),
+        (&Value::Null, &Value::Null),
+        "{answer}"
+    );
 }
 
 #[test]
@@ -183,22 +274,44 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
     let servers = servers(3);
     for servers in [&servers[..1], &servers] {
         let machine = Machine::with_nodes(servers);
-        for (name, counter) in [("backup", COUNTER), ("{jobs}:backup", "{jobs}:backup:redsync:tagged:fence")]
-        {
-            servers.iter().for_each(|server| server.set(counter, "junk", None));
+        for (name, counter) in [
+            ("backup", COUNTER),
+            ("{jobs}:backup", "{jobs}:backup:redsync:tagged:fence"),
+        ] {
+            servers
+                .iter()
+                .for_each(|server| server.set(counter, "junk", None));
             for options in ["--try", "--wait 5s", ""] {
                 let outcome = machine.run_sh(&format!("{options} {name}"), "echo in");
-                assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(69), ""), "{outcome}");
+                assert_eq!(
+                    (outcome.code, outcome.stdout.as_str()),
+                    (Some(69), ""),
+                    "{outcome}"
+                );
                 assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-                assert!(outcome.stderr.contains(" is no number, or at its end"), "{outcome}");
-                assert!(servers.iter().any(|server| outcome.stderr.contains(&server.url())), "{outcome}");
+                assert!(
+                    outcome.stderr.contains(" is no number, or at its end"),
+                    "{outcome}"
+                );
+                assert!(
+                    servers
+                        .iter()
+                        .any(|server| outcome.stderr.contains(&server.url())),
+                    "{outcome}"
+                );
                 let advice = format!("\n  delete the key '{counter}' if its value is junk");
                 assert!(outcome.stderr.contains(&advice), "{outcome}");
                 assert!(outcome.net < SOON, "{outcome}");
             }
             let without = machine.run_sh(&format!("--no-fence --try {name}"), "true");
-            assert_eq!((without.code, without.stderr.as_str()), (Some(0), ""), "{without}");
-            servers.iter().for_each(|server| drop(server.command(&["DEL", counter])));
+            assert_eq!(
+                (without.code, without.stderr.as_str()),
+                (Some(0), ""),
+                "{without}"
+            );
+            servers
+                .iter()
+                .for_each(|server| drop(server.command(&["DEL", counter])));
             let healed = machine.run_sh(&format!("--try {name}"), "echo $REDSYNC_FENCE");
             assert!(number(&healed.stdout) > 1, "{healed}");
         }
@@ -212,7 +325,11 @@ fn run_tolerates_one_broken_counter_of_three() {
     let before = number(&machine.run_sh("backup", "echo $REDSYNC_FENCE").stdout);
     servers[1].set(COUNTER, "junk", None);
     let after = machine.run_sh("backup", "echo $REDSYNC_FENCE");
-    assert_eq!((after.code, after.stderr.as_str()), (Some(0), ""), "{after}");
+    assert_eq!(
+        (after.code, after.stderr.as_str()),
+        (Some(0), ""),
+        "{after}"
+    );
     assert!(number(&after.stdout) > before, "{before}, and then {after}");
 }
 
@@ -226,7 +343,10 @@ fn a_node_keeps_a_counter_as_long_as_its_lock() {
     let outcome = machine.redsync(["extend", "--expiry", "2000h", &lease]);
     assert_eq!(outcome.code, Some(0), "{outcome}");
     assert!(server.pttl(COUNTER) > days(83), "a lock of 83 days");
-    assert_eq!(machine.redsync(["unlock", outcome.stdout.trim()]).code, Some(0));
+    assert_eq!(
+        machine.redsync(["unlock", outcome.stdout.trim()]).code,
+        Some(0)
+    );
     machine.lock("other");
     assert!((days(29)..=days(30)).contains(&server.pttl("{other}:redsync:fence")));
 }
@@ -243,18 +363,27 @@ fn the_documented_script_rejects_a_late_write_of_a_former_holder() {
         machine.wait_for_file("pid");
         // The stopped redsync neither renews its lock nor signals its command.
         former.signal(Signal::STOP);
-        let present = machine.run_sh("-q backup", "echo present > present; exec ./publish present");
+        let present = machine.run_sh(
+            "-q backup",
+            "echo present > present; exec ./publish present",
+        );
         assert_eq!(present.code, Some(0), "{present}");
 
         fs::write(go, "go\n").unwrap();
-        wait_until("it is refused", SOON, || former.stderr().contains("is stale"));
+        wait_until("it is refused", SOON, || {
+            former.stderr().contains("is stale")
+        });
         assert_eq!(machine.read("published"), "present\n");
         former.signal(Signal::CONT);
         assert_eq!(former.outcome().code, Some(1));
 
         let script = "echo once > once; echo twice > twice; ./publish once && exec ./publish twice";
         let twice = machine.run_sh("-q backup", script);
-        assert_eq!((twice.code, &*machine.read("published")), (Some(0), "twice\n"), "{twice}");
+        assert_eq!(
+            (twice.code, &*machine.read("published")),
+            (Some(0), "twice\n"),
+            "{twice}"
+        );
         let unfenced = machine.run_sh("-q --no-fence backup", "exec ./publish present");
         assert_ne!(unfenced.code, Some(0), "{unfenced}");
         assert!(unfenced.stderr.contains("REDSYNC_FENCE"), "{unfenced}");
@@ -263,8 +392,14 @@ fn the_documented_script_rejects_a_late_write_of_a_former_holder() {
 
 /// The script in `docs/fencing.md`.
 fn recipe() -> String {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/fencing.md")).unwrap();
-    let (_, from) = page.split_once("```sh\n#!/bin/sh\n").expect("the page has a script");
+    let page = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/fencing.md"
+    ))
+    .unwrap();
+    let (_, from) = page
+        .split_once("```sh\n#!/bin/sh\n")
+        .expect("the page has a script");
     let (script, _) = from.split_once("```").unwrap();
     format!("#!/bin/sh\n{script}")
 }
@@ -273,12 +408,18 @@ fn recipe() -> String {
 #[track_caller]
 fn number(text: &str) -> u64 {
     let digits: String = text.chars().take_while(char::is_ascii_digit).collect();
-    digits.parse().unwrap_or_else(|error| panic!("{error}: {text:?}"))
+    digits
+        .parse()
+        .unwrap_or_else(|error| panic!("{error}: {text:?}"))
 }
 
 #[track_caller]
 fn status(machine: &Machine) -> Value {
-    json(&machine.redsync(["status", "--quiet", "--json", "backup"]).stdout)
+    json(
+        &machine
+            .redsync(["status", "--quiet", "--json", "backup"])
+            .stdout,
+    )
 }
 
 #[track_caller]

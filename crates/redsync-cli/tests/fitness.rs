@@ -14,20 +14,32 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "echo in");
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(69), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(69), ""),
+        "{outcome}"
+    );
     // Two of three nodes decide the result, so the message may omit the third.
-    let named = servers.iter().filter(|server| outcome.stderr.contains(&server.url())).count();
+    let named = servers
+        .iter()
+        .filter(|server| outcome.stderr.contains(&server.url()))
+        .count();
     assert!(named >= 2, "{outcome}");
     assert!(
-        outcome
-            .stderr
-            .contains("restarted or took over, and may have forgotten the holder; it votes again in "),
+        outcome.stderr.contains(
+            "restarted or took over, and may have forgotten the holder; it votes again in "
+        ),
         "{outcome}"
     );
     let short = machine.run_sh("--try --expiry 10s backup", "echo in");
-    assert!(short.stderr.contains("without --try, redsync waits"), "{short}");
+    assert!(
+        short.stderr.contains("without --try, redsync waits"),
+        "{short}"
+    );
 
-    let json = machine.redsync(["run", "--json", "--try", "--expiry", "1h", "backup", "--", "true"]);
+    let json = machine.redsync([
+        "run", "--json", "--try", "--expiry", "1h", "backup", "--", "true",
+    ]);
     assert_eq!(json.code, Some(69), "{json}");
     let said = object(&json.stderr);
     assert_eq!(
@@ -35,7 +47,10 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
         (&"no_quorum".into(), &"withheld".into()),
         "{json}"
     );
-    assert!((1..3_640_000).contains(&said["nodes"][0]["withheld_for_ms"].as_u64().unwrap()), "{json}");
+    assert!(
+        (1..3_640_000).contains(&said["nodes"][0]["withheld_for_ms"].as_u64().unwrap()),
+        "{json}"
+    );
 }
 
 #[test]
@@ -43,7 +58,11 @@ fn restarted_nodes_vote_at_once_without_the_restart_guard() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh(&format!("--restart-guard off --try {LONG}"), "exit 4");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(4), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(4), ""),
+        "{outcome}"
+    );
     let mut command = machine.command(["lock", "--try", "other"]);
     let outcome = crate::support::finish(command.env("REDSYNC_RESTART_GUARD", "off"));
     assert_eq!(outcome.code, Some(0), "{outcome}");
@@ -54,7 +73,11 @@ fn a_single_restarted_node_votes_unless_the_restart_guard_is_on() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]).with_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "exit 4");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(4), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(4), ""),
+        "{outcome}"
+    );
     let outcome = machine.run_sh(&format!("--restart-guard on --try {LONG}"), "exit 4");
     assert_eq!(outcome.code, Some(69), "{outcome}");
 }
@@ -66,10 +89,18 @@ fn run_waits_for_restarted_nodes_and_says_so() {
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh("--expiry 2s backup", "exit 4");
     assert_eq!(outcome.code, Some(4), "{outcome}");
-    assert!(began.elapsed() > Duration::from_secs(2), "they were up for less: {outcome}");
+    assert!(
+        began.elapsed() > Duration::from_secs(2),
+        "they were up for less: {outcome}"
+    );
     let note = "redsync: waiting for lock \"backup\": restarted nodes do not vote for another ";
     assert!(outcome.stderr.starts_with(note), "{outcome}");
-    assert!(servers.iter().all(|server| outcome.stderr.contains(&server.url())), "{outcome}");
+    assert!(
+        servers
+            .iter()
+            .all(|server| outcome.stderr.contains(&server.url())),
+        "{outcome}"
+    );
     assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
 }
 
@@ -81,7 +112,10 @@ fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
     assert_eq!(outcome.code, Some(69), "{outcome}");
     let note = "redsync: waiting for lock \"report\": restarted nodes do not vote for another ";
     let time = outcome.stderr.strip_prefix(note).expect(&outcome.stderr);
-    assert!(time.starts_with("1 h") || time.starts_with("59 min") || time.starts_with("60 min"), "{outcome}");
+    assert!(
+        time.starts_with("1 h") || time.starts_with("59 min") || time.starts_with("60 min"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -91,7 +125,10 @@ fn quiet_hides_the_wait_for_restarted_nodes() {
     let outcome = machine.run_sh("--quiet --wait 1s --expiry 1h backup", "true");
     assert_eq!(outcome.code, Some(69), "{outcome}");
     assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-    assert!(outcome.stderr.starts_with("redsync: no quorum to take"), "{outcome}");
+    assert!(
+        outcome.stderr.starts_with("redsync: no quorum to take"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -101,22 +138,39 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     let text = machine.redsync(["status", "backup"]);
     assert_eq!(text.code, Some(0), "{text}");
     assert!(
-        text.stdout.starts_with("backup is free, but cannot be taken yet: too few nodes vote\n"),
+        text.stdout
+            .starts_with("backup is free, but cannot be taken yet: too few nodes vote\n"),
         "{text}"
     );
     for server in &servers {
-        let line = format!("\n  {}: free; restarted, does not vote for another ", server.url());
+        let line = format!(
+            "\n  {}: free; restarted, does not vote for another ",
+            server.url()
+        );
         assert!(text.stdout.contains(&line), "{text}");
     }
     let json = object(&machine.redsync(["status", "--json", "backup"]).stdout);
     assert_eq!(json["nodes"][2]["withheld"], true, "{json}");
-    assert!((1..8100).contains(&json["nodes"][2]["withheld_for_ms"].as_u64().unwrap()), "{json}");
+    assert!(
+        (1..8100).contains(&json["nodes"][2]["withheld_for_ms"].as_u64().unwrap()),
+        "{json}"
+    );
 
     let off = machine.redsync(["status", "--restart-guard", "off", "backup"]);
-    assert!(off.stdout.starts_with("backup is free\n") && !off.stdout.contains("vote"), "{off}");
-    let json = object(&machine.redsync(["status", "--json", "--restart-guard", "off", "backup"]).stdout);
+    assert!(
+        off.stdout.starts_with("backup is free\n") && !off.stdout.contains("vote"),
+        "{off}"
+    );
+    let json = object(
+        &machine
+            .redsync(["status", "--json", "--restart-guard", "off", "backup"])
+            .stdout,
+    );
     assert_eq!(
-        (&json["nodes"][2]["withheld"], &json["nodes"][2]["withheld_for_ms"]),
+        (
+            &json["nodes"][2]["withheld"],
+            &json["nodes"][2]["withheld_for_ms"]
+        ),
         (&false.into(), &Value::Null)
     );
 }
@@ -126,9 +180,16 @@ fn status_checks_a_single_nodes_uptime_only_with_the_restart_guard() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]).with_restart_guard();
     let plain = machine.redsync(["status", "backup"]);
-    assert_eq!(plain.stdout, format!("backup is free\n  {} (from REDSYNC_NODES)\n", server.url()), "{plain}");
+    assert_eq!(
+        plain.stdout,
+        format!("backup is free\n  {} (from REDSYNC_NODES)\n", server.url()),
+        "{plain}"
+    );
     let guarded = machine.redsync(["status", "--restart-guard", "on", "backup"]);
-    assert!(guarded.stdout.contains("does not vote for another"), "{guarded}");
+    assert!(
+        guarded.stdout.contains("does not vote for another"),
+        "{guarded}"
+    );
 }
 
 #[test]
@@ -137,13 +198,17 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
     let others = servers(2);
     // No command waits for a slow minority, so the unfit node must answer first.
     let far = [Proxy::before(&others[0]), Proxy::before(&others[1])];
-    far.iter().for_each(|proxy| proxy.delay(Duration::from_millis(30)));
+    far.iter()
+        .for_each(|proxy| proxy.delay(Duration::from_millis(30)));
     let several = Machine::with_urls(&[far[0].url(), far[1].url(), evicting.url()].join(","));
     let single = Machine::with_nodes([&evicting]);
     for machine in [&several, &single] {
         for arguments in ["run backup -- true", "status backup", "lock backup"] {
             let outcome = machine.redsync(arguments.split(' '));
-            others.iter().chain([&evicting]).for_each(RedisServer::flushall);
+            others
+                .iter()
+                .chain([&evicting])
+                .for_each(RedisServer::flushall);
             assert_eq!(outcome.code, Some(0), "{arguments}: {outcome}");
             assert!(
                 names(&outcome, &evicting) && outcome.stderr.lines().count() == 1,
@@ -159,8 +224,9 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
 fn run_warns_of_an_unfit_node_before_its_command_starts() {
     let evicting = evicting();
     let machine = Machine::with_nodes([&evicting]);
-    let outcome =
-        crate::support::finish(&mut machine.shell("exec 2>&1; exec $redsync run backup -- echo command"));
+    let outcome = crate::support::finish(
+        &mut machine.shell("exec 2>&1; exec $redsync run backup -- echo command"),
+    );
     assert_eq!(outcome.stdout.lines().last(), Some("command"), "{outcome}");
     assert_eq!(outcome.stdout.lines().count(), 2, "{outcome}");
 }
@@ -171,7 +237,12 @@ fn run_reports_that_a_node_is_a_replica() {
     let replica = RedisServer::builder().replica_of(&primary).start();
     let outcome = Machine::with_nodes([&replica]).run_sh("--try backup", "true");
     assert_eq!(outcome.code, Some(69), "{outcome}");
-    assert!(outcome.stderr.contains("is unfit to hold locks: it is a replica of "), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("is unfit to hold locks: it is a replica of "),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -216,20 +287,32 @@ fn health_warnings_cost_no_extra_request() {
         let before = server.command_count("info");
         let outcome = machine.redsync(arguments);
         assert_eq!(outcome.code, Some(0), "{outcome}");
-        (server.command_count("info") - before, outcome.stdout.trim().to_owned())
+        (
+            server.command_count("info") - before,
+            outcome.stdout.trim().to_owned(),
+        )
     };
     let (with, lease) = asked_by(&["lock", "backup"]);
     let (without, _) = asked_by(&["unlock", &lease]);
-    assert_eq!(with, without, "`lock` prints health warnings, `unlock` does not");
+    assert_eq!(
+        with, without,
+        "`lock` prints health warnings, `unlock` does not"
+    );
 }
 
 fn evicting() -> RedisServer {
-    RedisServer::builder().config("maxmemory", "100mb").config("maxmemory-policy", "allkeys-lru").start()
+    RedisServer::builder()
+        .config("maxmemory", "100mb")
+        .config("maxmemory-policy", "allkeys-lru")
+        .start()
 }
 
 /// True if redsync warns that this server drops keys.
 fn names(outcome: &Outcome, evicting: &RedisServer) -> bool {
-    let line = format!("redsync: {} is unfit to hold locks: it evicts keys", evicting.url());
+    let line = format!(
+        "redsync: {} is unfit to hold locks: it evicts keys",
+        evicting.url()
+    );
     outcome.stderr.contains(&line) && outcome.stderr.contains("maxmemory-policy allkeys-lru")
 }
 
@@ -243,7 +326,12 @@ fn the_command_locks_on_the_primary_that_sentinels_name() {
     let sentinels = Sentinels::builder().replicas(1).start();
     let url = format!("{}?failover=0s", sentinels.url("mymaster"));
     let machine = Machine::with_urls(&url);
-    let outcome =
-        machine.redsync("--max-expiry 1s run --expiry 1s --timeout-factor 0.25 backup echo done".split(' '));
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "done\n"), "{outcome}");
+    let outcome = machine.redsync(
+        "--max-expiry 1s run --expiry 1s --timeout-factor 0.25 backup echo done".split(' '),
+    );
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(0), "done\n"),
+        "{outcome}"
+    );
 }

@@ -21,18 +21,35 @@ fn the_options_of_flock_mean_the_same() {
         assert_eq!(outcome.code, Some(code), "{options}: {outcome}");
     }
     let outcome = machine.run_sh("--timeout 1 prices", "true");
-    assert!(outcome.code == Some(75) && outcome.took >= Duration::from_secs(1), "{outcome}");
+    assert!(
+        outcome.code == Some(75) && outcome.took >= Duration::from_secs(1),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn a_line_without_a_subcommand_is_told_of_run() {
     let machine = Machine::new();
-    for line in ["backup ./backup.sh", "-n backup ./backup.sh -v", "-w 5 backup -c true"] {
+    for line in [
+        "backup ./backup.sh",
+        "-n backup ./backup.sh -v",
+        "-w 5 backup -c true",
+    ] {
         let outcome = machine.redsync(line.split(' '));
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("`redsync run [OPTIONS] backup COMMAND`"), "{outcome}");
+        assert!(
+            outcome
+                .stderr
+                .contains("`redsync run [OPTIONS] backup COMMAND`"),
+            "{outcome}"
+        );
     }
-    assert!(machine.redsync(["stauts", "backup"]).stderr.contains("status"));
+    assert!(
+        machine
+            .redsync(["stauts", "backup"])
+            .stderr
+            .contains("status")
+    );
 }
 
 #[test]
@@ -40,15 +57,25 @@ fn a_name_may_begin_with_a_hyphen_after_two() {
     let machine = Machine::new();
     for (words, name) in [
         (&["--", "-a", "printenv", "REDSYNC_NAME"][..], "-a\n"),
-        (&["--", "--try", "--", "printenv", "REDSYNC_NAME"], "--try\n"),
+        (
+            &["--", "--try", "--", "printenv", "REDSYNC_NAME"],
+            "--try\n",
+        ),
         (&["--", "-a", "-c", "printenv REDSYNC_NAME"], "-a\n"),
         (&["--", "job", "--", "printenv", "REDSYNC_NAME"], "job\n"),
     ] {
         let outcome = machine.redsync([&["run"], words].concat());
-        assert_eq!((outcome.code, &*outcome.stdout), (Some(0), name), "{outcome}");
+        assert_eq!(
+            (outcome.code, &*outcome.stdout),
+            (Some(0), name),
+            "{outcome}"
+        );
     }
     // Here the name is missing.
-    assert_eq!(machine.redsync(["run", "--", "echo", "true"]).code, Some(64));
+    assert_eq!(
+        machine.redsync(["run", "--", "echo", "true"]).code,
+        Some(64)
+    );
 }
 
 #[test]
@@ -64,7 +91,10 @@ fn an_option_that_redsync_lacks_names_its_counterpart() {
     ] {
         for option in options.split(' ') {
             let outcome = machine.redsync(["run", option, "job", "true"]);
-            assert!(outcome.code == Some(64) && outcome.stderr.contains(advice), "{option}: {outcome}");
+            assert!(
+                outcome.code == Some(64) && outcome.stderr.contains(advice),
+                "{option}: {outcome}"
+            );
         }
     }
 }
@@ -72,8 +102,18 @@ fn an_option_that_redsync_lacks_names_its_counterpart() {
 #[test]
 fn a_redirection_of_bash_gets_a_warning_under_dash_and_with_quiet_only_once() {
     let machine = Machine::new();
-    let warns = |words: &[&str]| machine.redsync([&["run"], words].concat()).stderr.contains("`&>`");
+    let warns = |words: &[&str]| {
+        machine
+            .redsync([&["run"], words].concat())
+            .stderr
+            .contains("`&>`")
+    };
     let quiet = ["-q", "job", "dash", "-c", "true &>/dev/null"];
-    assert_eq!([warns(&quiet), warns(&quiet), warns(&quiet[1..])], [true, false, true]);
-    assert!(!warns(&["job", "bash", "-c", "true &>/dev/null"]) && !warns(&["job", "-c", "echo '&>'"]));
+    assert_eq!(
+        [warns(&quiet), warns(&quiet), warns(&quiet[1..])],
+        [true, false, true]
+    );
+    assert!(
+        !warns(&["job", "bash", "-c", "true &>/dev/null"]) && !warns(&["job", "-c", "echo '&>'"])
+    );
 }

@@ -8,38 +8,63 @@ use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use serde_json::Value;
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: finds processes within 20 ms")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: finds processes within 20 ms"
+)]
 fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let holder =
-        machine.start_sh("--expiry 6s --owner web-1 backup", "echo $$ $REDSYNC_FENCE > held; exec sleep 60");
+    let holder = machine.start_sh(
+        "--expiry 6s --owner web-1 backup",
+        "echo $$ $REDSYNC_FENCE > held; exec sleep 60",
+    );
     let held = machine.wait_for_file("held");
     let (group, former) = held.split_once(' ').unwrap();
     let former: u64 = former.parse().unwrap();
-    // After a loss, a trap has only 20 ms. The status of a group member shows that SIGTERM came first.
-    let mut member = machine.shell("exec sleep 60").process_group(group.parse().unwrap()).spawn().unwrap();
+    // After a loss, a trap has only 20 ms. The status of a group member shows that SIGTERM came
+    // first.
+    let mut member = machine
+        .shell("exec sleep 60")
+        .process_group(group.parse().unwrap())
+        .spawn()
+        .unwrap();
     let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     let since = Stopwatch::start();
     assert_eq!(forced.code, Some(0), "{forced}");
-    assert!(forced.stdout.starts_with("lock \"backup\" was taken from web-1 and is now free\n"), "{forced}");
     assert!(
-        forced.stdout.contains("works on until its next renewal, for at most a third of its expiry\n"),
+        forced
+            .stdout
+            .starts_with("lock \"backup\" was taken from web-1 and is now free\n"),
+        "{forced}"
+    );
+    assert!(
+        forced
+            .stdout
+            .contains("works on until its next renewal, for at most a third of its expiry\n"),
         "{forced}"
     );
     let stale_below = former + 1;
     assert!(
-        forced.stdout.contains(&format!("writes with a fence below {stale_below} are stale")),
+        forced.stdout.contains(&format!(
+            "writes with a fence below {stale_below} are stale"
+        )),
         "{forced}"
     );
 
     assert_eq!(member.wait().unwrap().signal(), Some(15));
     // A third of the expiry, and some time for a busy machine.
-    assert!(since.net() < Duration::from_secs(4), "it took {:?}", since.elapsed());
+    assert!(
+        since.net() < Duration::from_secs(4),
+        "it took {:?}",
+        since.elapsed()
+    );
     let outcome = holder.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(
-        outcome.stderr.contains("redsync: lock \"backup\" was lost, so redsync ended the command: "),
+        outcome
+            .stderr
+            .contains("redsync: lock \"backup\" was lost, so redsync ended the command: "),
         "{outcome}"
     );
 
@@ -63,7 +88,9 @@ fn force_hands_the_lock_to_the_next_waiter() {
         let begin = "lock \"backup\" was taken from web-1 and is now held by web-2, renewing (";
         assert!(forced.stdout.starts_with(begin), "{forced}");
         assert!(
-            forced.stdout.contains("the former holder does not renew, so it does not notice"),
+            forced
+                .stdout
+                .contains("the former holder does not renew, so it does not notice"),
             "{forced}"
         );
         machine.wait_for_file("in");
@@ -79,10 +106,20 @@ fn force_needs_yes_without_a_terminal() {
     let machine = Machine::with_nodes([&server]);
     let lease = machine.lock("--owner web-1 --expiry 1h backup");
     let refused = machine.redsync(["unlock", "--force", "backup"]);
-    assert_eq!((refused.code, refused.stdout.as_str()), (Some(64), ""), "{refused}");
+    assert_eq!(
+        (refused.code, refused.stdout.as_str()),
+        (Some(64), ""),
+        "{refused}"
+    );
     let said = &refused.stderr;
-    assert!(said.contains("lock \"backup\" is held by web-1 for another 59 min "), "{refused}");
-    assert!(said.contains("to take the lock, add --yes or run this at a terminal"), "{refused}");
+    assert!(
+        said.contains("lock \"backup\" is held by web-1 for another 59 min "),
+        "{refused}"
+    );
+    assert!(
+        said.contains("to take the lock, add --yes or run this at a terminal"),
+        "{refused}"
+    );
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
 }
 
@@ -94,9 +131,21 @@ fn force_takes_locks_of_other_libraries() {
         server.set("backup", "q1Zx+/b4u0r3o0B3m9nD3A==", expiry);
         let forced = machine.redsync(["unlock", "--force", "--yes", "--json", "backup"]);
         let json: Value = serde_json::from_str(&forced.stdout).unwrap();
-        assert_eq!((&json["outcome"], &json["stale_below"]), (&"forced".into(), &Value::Null), "{forced}");
-        assert_eq!((forced.code, server.get("backup")), (Some(0), None), "{forced}");
-        assert_eq!(server.keys(), Vec::<String>::new(), "no counter comes of it");
+        assert_eq!(
+            (&json["outcome"], &json["stale_below"]),
+            (&"forced".into(), &Value::Null),
+            "{forced}"
+        );
+        assert_eq!(
+            (forced.code, server.get("backup")),
+            (Some(0), None),
+            "{forced}"
+        );
+        assert_eq!(
+            server.keys(),
+            Vec::<String>::new(),
+            "no counter comes of it"
+        );
     }
 }
 
@@ -106,21 +155,32 @@ fn force_fails_if_no_client_holds_the_lock() {
     let machine = Machine::with_nodes(&servers);
     let free = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     assert_eq!(free.code, Some(1), "{free}");
-    assert!(free.stderr.contains("lock \"backup\" is free; there is nothing to release"), "{free}");
+    assert!(
+        free.stderr
+            .contains("lock \"backup\" is free; there is nothing to release"),
+        "{free}"
+    );
     for (server, token) in servers.iter().zip(["ann", "bob", "cem"]) {
         server.set("backup", token, Some(600_000));
     }
     let contended = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     assert_eq!(contended.code, Some(1), "{contended}");
     assert!(
-        contended.stderr.contains("no client holds lock \"backup\" on a majority of nodes"),
+        contended
+            .stderr
+            .contains("no client holds lock \"backup\" on a majority of nodes"),
         "{contended}"
     );
     servers[0].kill();
     servers[1].kill();
     let unknown = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     assert_eq!(unknown.code, Some(69), "{unknown}");
-    assert!(unknown.stderr.contains("cannot tell who holds lock \"backup\": "), "{unknown}");
+    assert!(
+        unknown
+            .stderr
+            .contains("cannot tell who holds lock \"backup\": "),
+        "{unknown}"
+    );
 }
 
 #[test]
@@ -130,16 +190,34 @@ fn force_refuses_a_lease_and_tokens_that_it_cannot_send() {
     let lease = machine.lock("--expiry 1h backup");
     let given = machine.redsync(["unlock", "--force", "--yes", &lease]);
     assert_eq!(given.code, Some(64), "{given}");
-    assert!(given.stderr.contains("--force takes a lock's name, but this is a lease"), "{given}");
+    assert!(
+        given
+            .stderr
+            .contains("--force takes a lock's name, but this is a lease"),
+        "{given}"
+    );
 
     server.set("long", &"t".repeat(513), Some(600_000));
     let long = machine.redsync(["unlock", "--force", "--yes", "long"]);
     assert_eq!(long.code, Some(64), "{long}");
-    assert!(long.stderr.contains("invalid token: it has 513 bytes; the most is 512"), "{long}");
-    server.command(&["EVAL", "return redis.call('SET', 'binary', '\\255\\254', 'PX', '600000')", "0"]);
+    assert!(
+        long.stderr
+            .contains("invalid token: it has 513 bytes; the most is 512"),
+        "{long}"
+    );
+    server.command(&[
+        "EVAL",
+        "return redis.call('SET', 'binary', '\\255\\254', 'PX', '600000')",
+        "0",
+    ]);
     let binary = machine.redsync(["unlock", "--force", "--yes", "binary"]);
     assert_eq!(binary.code, Some(64), "{binary}");
-    assert!(binary.said().contains("not valid UTF-8 and cannot be sent; delete the key by hand"), "{binary}");
+    assert!(
+        binary
+            .said()
+            .contains("not valid UTF-8 and cannot be sent; delete the key by hand"),
+        "{binary}"
+    );
     assert!(server.get("long").is_some() && server.pttl("binary") > 0);
 }
 

@@ -22,7 +22,9 @@ fn hold_renews_its_lock_and_exits_after_the_release() {
 
     for _ in 0..2 {
         let mut last = server.pttl("job");
-        wait_until("it renews", SOON, || std::mem::replace(&mut last, server.pttl("job")) < last);
+        wait_until("it renews", SOON, || {
+            std::mem::replace(&mut last, server.pttl("job")) < last
+        });
     }
     assert!(!fcntl_getfl(&stderr).unwrap().contains(OFlags::NONBLOCK));
     hold.stdin.take().unwrap().write_all(b"release\n").unwrap();
@@ -47,7 +49,11 @@ fn run_takes_its_lock_and_ends_its_command_and_only_the_last_line_waits() {
     let machine = Machine::with_nodes([&server]);
     let (unread, stderr) = full_pipe();
     let script = "echo $$ > command; exec sleep 60";
-    let mut run = machine.command(["run", "-v", "job", "-c", script]).stderr(stderr).spawn().unwrap();
+    let mut run = machine
+        .command(["run", "-v", "job", "-c", script])
+        .stderr(stderr)
+        .spawn()
+        .unwrap();
     let command = machine.wait_for_file("command");
 
     server.flushall();
@@ -85,8 +91,16 @@ fn a_signal_ends_the_wait_to_write_the_last_error() {
         let (_unread, stderr) = full_pipe();
         let name = format!("job{}", signal.as_raw());
         let script = format!("echo $$ > {name}; exec sleep 60");
-        let mut run =
-            machine.command(["run", "--expiry", "3s", "--timeout-factor", "0.25", &name, "-c", &script]);
+        let mut run = machine.command([
+            "run",
+            "--expiry",
+            "3s",
+            "--timeout-factor",
+            "0.25",
+            &name,
+            "-c",
+            &script,
+        ]);
         let mut run = run.stderr(stderr).spawn().unwrap();
         let command = machine.wait_for_file(&name);
         server.flushall();
@@ -113,9 +127,16 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 
 fn start_hold(machine: &Machine, stderr: PipeWriter) -> Child {
     let mut hold = machine.command(["hold", "--timeout-factor", "0.25", "job"]);
-    let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr).spawn().unwrap();
+    let mut hold = hold
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(stderr)
+        .spawn()
+        .unwrap();
     let mut held = String::new();
-    BufReader::new(hold.stdout.as_mut().unwrap()).read_line(&mut held).unwrap();
+    BufReader::new(hold.stdout.as_mut().unwrap())
+        .read_line(&mut held)
+        .unwrap();
     assert!(held.contains("\"held\""), "{held}");
     hold
 }

@@ -12,23 +12,38 @@ fn only_the_end_of_stdin_releases_the_lock() {
     let machine = Machine::new();
     let (holder, stdin) = start(&machine, "1h");
     let held = event(&holder, "held");
-    assert!(held["fence"].is_u64() && held["expiry_ms"] == 3_600_000, "{held}");
+    assert!(
+        held["fence"].is_u64() && held["expiry_ms"] == 3_600_000,
+        "{held}"
+    );
     holder.signal(Signal::TERM);
-    wait_until("it has seen the signal", SOON, || holder.stderr().contains("until stdin closes"));
+    wait_until("it has seen the signal", SOON, || {
+        holder.stderr().contains("until stdin closes")
+    });
     assert_eq!(status(&machine)["holder"], held["token"]);
     drop(stdin);
     let outcome = holder.outcome();
-    assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.lines().count()),
+        (Some(0), 1),
+        "{outcome}"
+    );
     assert_eq!(status(&machine)["state"], "free");
 }
 
 #[test]
 fn the_first_event_says_where_the_lock_is() {
     let server = RedisServer::start();
-    for (machine, scope) in [(Machine::new(), "user"), (Machine::with_nodes([&server]), "nodes")] {
+    for (machine, scope) in [
+        (Machine::new(), "user"),
+        (Machine::with_nodes([&server]), "nodes"),
+    ] {
         let (holder, _stdin) = start(&machine, "1h");
         let held = event(&holder, "held");
-        assert_eq!((&held["scope"], &held["prefix"]), (&scope.into(), &"".into()));
+        assert_eq!(
+            (&held["scope"], &held["prefix"]),
+            (&scope.into(), &"".into())
+        );
         assert_eq!(held["nodes"][0] == server.url(), scope == "nodes", "{held}");
     }
 }
@@ -39,11 +54,19 @@ fn the_line_release_releases_although_stdin_stays_open() {
         let machine = Machine::new();
         let (holder, mut stdin) = start(&machine, "1h");
         event(&holder, "held");
-        write!(stdin, "released\ndo not release\n{}release\n", "x".repeat(512 - 24)).unwrap();
+        write!(
+            stdin,
+            "released\ndo not release\n{}release\n",
+            "x".repeat(512 - 24)
+        )
+        .unwrap();
         holder.signal(Signal::TERM);
-        wait_until("it still holds", SOON, || holder.stderr().contains("holds lock"));
+        wait_until("it still holds", SOON, || {
+            holder.stderr().contains("holds lock")
+        });
         assert_eq!(status(&machine)["state"], "held");
-        line.bytes().for_each(|byte| stdin.write_all(&[byte]).unwrap());
+        line.bytes()
+            .for_each(|byte| stdin.write_all(&[byte]).unwrap());
         assert_eq!(holder.outcome().code, Some(0));
         assert_eq!(status(&machine)["state"], "free");
     }
@@ -53,11 +76,22 @@ fn the_line_release_releases_although_stdin_stays_open() {
 fn hold_reports_the_end_of_its_maximum_hold_as_a_loss() {
     let machine = Machine::new();
     let (reader, _stdin) = io::pipe().unwrap();
-    let holder =
-        Running::start(machine.command("hold --expiry 2s --max-hold 3s job".split(' ')).stdin(reader));
-    assert!(event(&holder, "lost")["message"].as_str().unwrap().contains("maximum hold (--max-hold 3s)"));
+    let holder = Running::start(
+        machine
+            .command("hold --expiry 2s --max-hold 3s job".split(' '))
+            .stdin(reader),
+    );
+    assert!(
+        event(&holder, "lost")["message"]
+            .as_str()
+            .unwrap()
+            .contains("maximum hold (--max-hold 3s)")
+    );
     let outcome = holder.outcome();
-    assert!(outcome.code == Some(74) && outcome.took.as_millis() > 2_500, "{outcome}");
+    assert!(
+        outcome.code == Some(74) && outcome.took.as_millis() > 2_500,
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -75,7 +109,11 @@ fn a_waiter_leaves_the_queue_when_stdin_closes() {
 #[test]
 fn hold_refuses_a_stdin_that_ends_by_itself() {
     let outcome = Machine::new().redsync(["hold", "job"]);
-    assert_eq!((outcome.code, &*outcome.stdout), (Some(64), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, &*outcome.stdout),
+        (Some(64), ""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -91,7 +129,11 @@ fn hold_reports_each_risk_and_the_loss_before_the_lease_ends() {
     server.kill();
     assert!(event(&holder, "lost")["valid_for_ms"].as_u64() > Some(0));
     let outcome = holder.outcome();
-    assert_eq!((outcome.code, outcome.stdout.matches("at_risk").count()), (Some(74), 2), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.matches("at_risk").count()),
+        (Some(74), 2),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -114,7 +156,10 @@ fn a_failed_release_does_not_fail_finished_work() {
     server.kill();
     drop(stdin);
     let outcome = holder.outcome();
-    assert!(outcome.code == Some(0) && outcome.stderr.contains("may stay taken"), "{outcome}");
+    assert!(
+        outcome.code == Some(0) && outcome.stderr.contains("may stay taken"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -130,14 +175,25 @@ fn a_lock_delay_keeps_the_lock_closed_unless_the_program_says_that_it_is_done() 
 
 fn start(machine: &Machine, expiry: &str) -> (Running, PipeWriter) {
     let (reader, writer) = io::pipe().unwrap();
-    (Running::start(machine.command(["hold", "--expiry", expiry, "job"]).stdin(reader)), writer)
+    (
+        Running::start(
+            machine
+                .command(["hold", "--expiry", expiry, "job"])
+                .stdin(reader),
+        ),
+        writer,
+    )
 }
 
 /// Waits for the first line with this event.
 #[track_caller]
 fn event(holder: &Running, event: &str) -> Value {
     let find = || {
-        holder.stdout().lines().flat_map(serde_json::from_str::<Value>).find(|line| line["event"] == event)
+        holder
+            .stdout()
+            .lines()
+            .flat_map(serde_json::from_str::<Value>)
+            .find(|line| line["event"] == event)
     };
     wait_until(event, SOON, || find().is_some());
     find().unwrap()

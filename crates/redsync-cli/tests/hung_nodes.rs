@@ -8,7 +8,8 @@ use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
 
 /// Fails if `run`, `lock` or `unlock` waits for a node's time-out.
 ///
-/// Only time shows that. The median of three runs counts, because a stall of the machine looks the same.
+/// Only time shows that. The median of three runs counts, because a stall of the machine looks the
+/// same.
 #[track_caller]
 fn assert_not_delayed(machine: &Machine) {
     let mut are_fast = [0; 3];
@@ -23,7 +24,10 @@ fn assert_not_delayed(machine: &Machine) {
             *are_fast += u32::from(outcome.net < limit);
         }
     }
-    assert!(are_fast.iter().all(|runs| *runs >= 2), "fast runs of run, lock and unlock: {are_fast:?}");
+    assert!(
+        are_fast.iter().all(|runs| *runs >= 2),
+        "fast runs of run, lock and unlock: {are_fast:?}"
+    );
 }
 
 #[test]
@@ -45,7 +49,11 @@ fn two_hung_servers_of_five_delay_no_command() {
 fn a_silent_listener_delays_no_command() {
     let (servers, silent) = (servers(2), TcpListener::bind("127.0.0.1:0").unwrap());
     let address = silent.local_addr().unwrap();
-    let urls = format!("redis://{address},{},{}", servers[0].url(), servers[1].url());
+    let urls = format!(
+        "redis://{address},{},{}",
+        servers[0].url(),
+        servers[1].url()
+    );
     assert_not_delayed(&Machine::with_urls(&urls));
 }
 
@@ -58,7 +66,9 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
     let machine = Machine::with_urls(&urls);
     machine.fifo("go");
     let running = machine.start_sh("name", "read line < go");
-    wait_until("the slow node grants the lock, too", SOON, || servers[2].get("name").is_some());
+    wait_until("the slow node grants the lock, too", SOON, || {
+        servers[2].get("name").is_some()
+    });
     std::fs::write(machine.path("go"), "\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(0), "{outcome}");
@@ -71,21 +81,42 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
 fn unlock_and_the_mark_of_once_reach_a_far_node() {
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
-    let machine = Machine::with_urls(&format!("{},{},{}", servers[0].url(), servers[1].url(), proxy.url()));
+    let machine = Machine::with_urls(&format!(
+        "{},{},{}",
+        servers[0].url(),
+        servers[1].url(),
+        proxy.url()
+    ));
     for is_forced in [false, true] {
         proxy.pass();
         let lease = machine.lock_on_all(&servers, "--expiry 1h name");
         proxy.delay(Duration::from_millis(100));
-        let words =
-            if is_forced { vec!["unlock", "--force", "--yes", "name"] } else { vec!["unlock", &lease] };
+        let words = if is_forced {
+            vec!["unlock", "--force", "--yes", "name"]
+        } else {
+            vec!["unlock", &lease]
+        };
         let outcome = machine.redsync(words);
-        assert_eq!((outcome.code, servers[2].get("name")), (Some(0), None), "{outcome}");
+        assert_eq!(
+            (outcome.code, servers[2].get("name")),
+            (Some(0), None),
+            "{outcome}"
+        );
     }
     let outcome = machine.redsync(["once", "--every", "1h", "job", "true"]);
     assert_eq!(outcome.code, Some(0), "{outcome}");
-    let marks =
-        |server: &RedisServer| server.keys().iter().filter(|key| key.starts_with("job:done:")).count();
-    assert!(marks(&servers[2]) > 0 && marks(&servers[2]) == marks(&servers[0]), "{:?}", servers[2].keys());
+    let marks = |server: &RedisServer| {
+        server
+            .keys()
+            .iter()
+            .filter(|key| key.starts_with("job:done:"))
+            .count()
+    };
+    assert!(
+        marks(&servers[2]) > 0 && marks(&servers[2]) == marks(&servers[0]),
+        "{:?}",
+        servers[2].keys()
+    );
 }
 
 #[test]
@@ -127,6 +158,10 @@ fn run_refuses_a_duplicate_server_that_answers_just_after_the_majority() {
 
     let outcome = machine.redsync(["run", "name", "--", "echo", "ran"]);
 
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(64), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(64), ""),
+        "{outcome}"
+    );
     assert!(outcome.stderr.contains("are the same server"), "{outcome}");
 }

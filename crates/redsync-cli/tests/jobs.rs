@@ -12,7 +12,9 @@ use crate::support::{Machine, Outcome, finish};
 const RARELY: &str = "TZ=UTC 0 0 29 2 */7";
 
 fn once(machine: &Machine, options: &str, name: &str, script: &str) -> Outcome {
-    let words = ["once", "--schedule", RARELY].into_iter().chain(options.split_whitespace());
+    let words = ["once", "--schedule", RARELY]
+        .into_iter()
+        .chain(options.split_whitespace());
     machine.redsync(words.chain([name, "-c", script]))
 }
 
@@ -22,18 +24,28 @@ fn jobs_in_json(machine: &Machine) -> Value {
 }
 
 fn check(machine: &Machine, patterns: &str) -> Option<i32> {
-    machine.redsync(["jobs", "--check"].into_iter().chain(patterns.split_whitespace())).code
+    machine
+        .redsync(
+            ["jobs", "--check"]
+                .into_iter()
+                .chain(patterns.split_whitespace()),
+        )
+        .code
 }
 
 #[track_caller]
 fn promtool(arguments: &[&str], input: Option<File>) {
     let mut command = Command::new("promtool");
-    command.args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../recipes"));
+    command
+        .args(arguments)
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../recipes"));
     if let Some(input) = input {
         command.stdin(input);
     }
 
-    let output = command.output().expect("promtool runs; install it with: apt-get install prometheus");
+    let output = command
+        .output()
+        .expect("promtool runs; install it with: apt-get install prometheus");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -41,22 +53,60 @@ fn promtool(arguments: &[&str], input: Option<File>) {
 fn a_failure_shows_first_with_its_machine_and_exit_code_but_without_its_command() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    assert_eq!(once(&machine, "--owner web-1", "bill", "true").code, Some(0));
-    assert_eq!(once(&machine, "--owner web-2", "dump", "echo secret; exit 3").code, Some(3));
+    assert_eq!(
+        once(&machine, "--owner web-1", "bill", "true").code,
+        Some(0)
+    );
+    assert_eq!(
+        once(&machine, "--owner web-2", "dump", "echo secret; exit 3").code,
+        Some(3)
+    );
 
     let table = machine.redsync(["jobs"]).stdout;
     let lines: Vec<&str> = table.lines().collect();
-    assert!(lines.len() == 3 && lines[0].starts_with("JOB   STATE   SCHEDULE"), "{table}");
-    assert!(lines[1].starts_with("dump  failed") && lines[1].ends_with("on web-2: exit code 3"), "{table}");
-    assert!(lines[2].starts_with("bill  ok") && lines[2].contains(RARELY), "{table}");
+    assert!(
+        lines.len() == 3 && lines[0].starts_with("JOB   STATE   SCHEDULE"),
+        "{table}"
+    );
+    assert!(
+        lines[1].starts_with("dump  failed") && lines[1].ends_with("on web-2: exit code 3"),
+        "{table}"
+    );
+    assert!(
+        lines[2].starts_with("bill  ok") && lines[2].contains(RARELY),
+        "{table}"
+    );
 
     let failure = &jobs_in_json(&machine)[0]["last_failure"];
-    assert_eq!((&failure["exit_code"], &failure["scheduled"]), (&json!(3), &json!(1_078_012_800)));
-    assert!(machine.redsync(["status", "dump"]).stdout.contains("on web-2: exit code 3"));
-    assert!(server.keys().iter().all(|key| !server.get(key).unwrap().contains("secret")));
+    assert_eq!(
+        (&failure["exit_code"], &failure["scheduled"]),
+        (&json!(3), &json!(1_078_012_800))
+    );
+    assert!(
+        machine
+            .redsync(["status", "dump"])
+            .stdout
+            .contains("on web-2: exit code 3")
+    );
+    assert!(
+        server
+            .keys()
+            .iter()
+            .all(|key| !server.get(key).unwrap().contains("secret"))
+    );
     assert_eq!(machine.redsync(["ls"]).stdout, "");
-    assert!(!machine.redsync(["ls", "--json", "--all"]).stdout.contains(":redsync-"));
-    assert!(machine.redsync(["ls", "dump:redsync-*"]).stdout.contains("is a note about a job"));
+    assert!(
+        !machine
+            .redsync(["ls", "--json", "--all"])
+            .stdout
+            .contains(":redsync-")
+    );
+    assert!(
+        machine
+            .redsync(["ls", "dump:redsync-*"])
+            .stdout
+            .contains("is a note about a job")
+    );
 }
 
 #[test]
@@ -64,13 +114,20 @@ fn the_reason_of_a_failure_says_what_ended_the_command() {
     for (options, script, reason) in [
         ("", "kill -9 $$", "killed by signal 9"),
         ("--at-most-once", "exit 1", "exit code 1"),
-        ("--expiry 2s --max-hold 2s --timeout-factor 0.25", "sleep 60", "--max-hold is over"),
+        (
+            "--expiry 2s --max-hold 2s --timeout-factor 0.25",
+            "sleep 60",
+            "--max-hold is over",
+        ),
     ] {
         let machine = Machine::new();
         once(&machine, options, "job", script);
 
         let job = &jobs_in_json(&machine)[0];
-        assert_eq!((&job["state"], &job["last_failure"]["reason"]), (&json!("failed"), &json!(reason)));
+        assert_eq!(
+            (&job["state"], &job["last_failure"]["reason"]),
+            (&json!("failed"), &json!(reason))
+        );
     }
 }
 
@@ -82,15 +139,26 @@ fn a_check_fails_for_trouble_for_a_vanished_job_and_without_nodes() {
 
     once(&machine, "", "bill", "true");
     once(&machine, "", "dump", "false");
-    let codes =
-        ["", "bill", "b*", "bill dump", "bill sync", "bill s*"].map(|patterns| check(&machine, patterns));
+    let codes = ["", "bill", "b*", "bill dump", "bill sync", "bill s*"]
+        .map(|patterns| check(&machine, patterns));
     assert_eq!(codes, [1, 0, 0, 1, 1, 1].map(Some));
-    assert!(machine.redsync(["jobs", "-q", "--check", "bill", "sync"]).stderr.contains("matches \"sync\""));
+    assert!(
+        machine
+            .redsync(["jobs", "-q", "--check", "bill", "sync"])
+            .stderr
+            .contains("matches \"sync\"")
+    );
 
     let forget = || machine.redsync(["jobs", "--forget", "dump"]).code;
-    assert_eq!([forget(), check(&machine, ""), forget()], [0, 0, 1].map(Some));
+    assert_eq!(
+        [forget(), check(&machine, ""), forget()],
+        [0, 0, 1].map(Some)
+    );
 
-    assert_eq!(check(&Machine::with_urls("redis://127.0.0.1:1"), "bill"), Some(69));
+    assert_eq!(
+        check(&Machine::with_urls("redis://127.0.0.1:1"), "bill"),
+        Some(69)
+    );
 }
 
 #[test]
@@ -125,13 +193,21 @@ fn a_running_job_shows_how_long_it_has_run() {
 fn the_table_fits_120_columns_with_the_names_of_pods() {
     let machine = Machine::new();
     for script in ["exit 101", "true"] {
-        once(&machine, "--owner nightly-report-28934712-x7k2p:1", "lock:nightly-report", script);
+        once(
+            &machine,
+            "--owner nightly-report-28934712-x7k2p:1",
+            "lock:nightly-report",
+            script,
+        );
     }
 
     let table = machine.redsync(["jobs"]).stdout;
 
     assert!(table.lines().all(|line| line.len() <= 120), "{table}");
-    assert!(table.contains("\n  last failure: ") && table.contains("exit code 101"), "{table}");
+    assert!(
+        table.contains("\n  last failure: ") && table.contains("exit code 101"),
+        "{table}"
+    );
 }
 
 #[test]
@@ -139,15 +215,32 @@ fn odd_names_stay_text_and_each_prefix_has_its_own_series() {
     let machine = Machine::new();
     let name = "a \"b\"\\\n\u{1b}[31m";
     once(&machine, "--prefix prod:", name, "true");
-    let jobs = |option| machine.redsync(["jobs", "--prefix", "prod:", option]).stdout;
+    let jobs = |option| {
+        machine
+            .redsync(["jobs", "--prefix", "prod:", option])
+            .stdout
+    };
 
-    assert!(jobs("-q").lines().count() == 2 && !jobs("-q").contains('\u{1b}'), "{}", jobs("-q"));
-    assert_eq!(serde_json::from_str::<Value>(&jobs("--json")).unwrap()["jobs"][0]["name"], name);
+    assert!(
+        jobs("-q").lines().count() == 2 && !jobs("-q").contains('\u{1b}'),
+        "{}",
+        jobs("-q")
+    );
+    assert_eq!(
+        serde_json::from_str::<Value>(&jobs("--json")).unwrap()["jobs"][0]["name"],
+        name
+    );
 
     let metrics = jobs("--prometheus");
-    assert!(metrics.ends_with(",prefix=\"prod:\"} 1961625600\n"), "{metrics}");
+    assert!(
+        metrics.ends_with(",prefix=\"prod:\"} 1961625600\n"),
+        "{metrics}"
+    );
     fs::write(machine.path("metrics"), metrics).unwrap();
-    promtool(&["check", "metrics"], Some(File::open(machine.path("metrics")).unwrap()));
+    promtool(
+        &["check", "metrics"],
+        Some(File::open(machine.path("metrics")).unwrap()),
+    );
 }
 
 #[test]
@@ -163,7 +256,8 @@ fn schedule_prints_the_next_times_without_nodes() {
 
     let lines: Vec<&str> = outcome.stdout.lines().collect();
     assert!(
-        lines.len() == 2 && lines[0].starts_with("Sun 2032-02-29 00:00:00 JST  2032-02-28T15:00:00Z  in "),
+        lines.len() == 2
+            && lines[0].starts_with("Sun 2032-02-29 00:00:00 JST  2032-02-28T15:00:00Z  in "),
         "{outcome}"
     );
 }
@@ -178,11 +272,24 @@ fn only_schedules_that_are_likely_mistakes_are_refused() {
         ("@every 5m", "--every"),
     ] {
         let outcome = machine.redsync(["schedule", schedule]);
-        assert!(outcome.code == Some(64) && outcome.stderr.contains(said), "{schedule}: {outcome}");
+        assert!(
+            outcome.code == Some(64) && outcome.stderr.contains(said),
+            "{schedule}: {outcome}"
+        );
     }
 
-    for schedule in ["0 30 2 * ? *", "0 0 12 * ? MON", "0 0 12 * * ?", "0 0 12 ? * *", "0 12 * * ?"] {
-        assert_eq!(machine.redsync(["schedule", schedule]).code, Some(0), "{schedule}");
+    for schedule in [
+        "0 30 2 * ? *",
+        "0 0 12 * ? MON",
+        "0 0 12 * * ?",
+        "0 0 12 ? * *",
+        "0 12 * * ?",
+    ] {
+        assert_eq!(
+            machine.redsync(["schedule", schedule]).code,
+            Some(0),
+            "{schedule}"
+        );
     }
 }
 
@@ -190,8 +297,11 @@ fn only_schedules_that_are_likely_mistakes_are_refused() {
 fn a_zone_comes_from_the_system_and_else_from_the_bundled_database() {
     let machine = Machine::new();
     fs::create_dir_all(machine.path("zones/Europe")).unwrap();
-    fs::copy("/usr/share/zoneinfo/Asia/Tokyo", machine.path("zones/Europe/Berlin"))
-        .expect("the system has time zones; install them with: apt-get install tzdata");
+    fs::copy(
+        "/usr/share/zoneinfo/Asia/Tokyo",
+        machine.path("zones/Europe/Berlin"),
+    )
+    .expect("the system has time zones; install them with: apt-get install tzdata");
     let first_time = |schedule, zone| {
         let mut command = machine.command(["schedule", schedule]);
         finish(command.env("TZDIR", machine.path("zones")).env("TZ", zone)).stdout
@@ -210,7 +320,9 @@ fn a_skip_because_of_another_schedule_is_said_once_under_quiet() {
     let [first, second] = [(); 2].map(|()| once(&machine, "-q", "job", "echo ran"));
 
     assert!(
-        first.code == Some(0) && first.stdout.is_empty() && first.stderr.contains("under another schedule"),
+        first.code == Some(0)
+            && first.stdout.is_empty()
+            && first.stderr.contains("under another schedule"),
         "{first}"
     );
     assert!(!second.stderr.contains("schedule"), "{second}");
@@ -222,5 +334,8 @@ fn a_scheduled_call_that_gives_up_during_an_outage_names_wait() {
 
     let outcome = once(&machine, "--expiry 1s", "job", "true");
 
-    assert!(outcome.code == Some(69) && outcome.stderr.contains("--wait"), "{outcome}");
+    assert!(
+        outcome.code == Some(69) && outcome.stderr.contains("--wait"),
+        "{outcome}"
+    );
 }

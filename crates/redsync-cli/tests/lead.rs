@@ -1,4 +1,5 @@
-//! `redsync lead` keeps a command running on one machine at a time, and `redsync leader` prints who leads.
+//! `redsync lead` keeps a command running on one machine at a time, and `redsync leader` prints who
+//! leads.
 
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
@@ -24,11 +25,21 @@ fn lead_ends_its_command_when_the_leadership_is_lost_and_starts_it_again() {
 
     server.set("scheduler", "another client's token", Some(700));
 
-    let terms = || machine.read("terms").lines().map(|term| term.parse().unwrap()).collect::<Vec<u64>>();
+    let terms = || {
+        machine
+            .read("terms")
+            .lines()
+            .map(|term| term.parse().unwrap())
+            .collect::<Vec<u64>>()
+    };
     wait_until("the former command has ended", SOON, || !is_alive(&first));
     wait_until("the command runs again", SOON, || terms().len() == 2);
     assert!(terms()[0] < terms()[1], "{:?}", terms());
-    assert!(running.stderr().contains("so redsync ended the command"), "{}", running.stderr());
+    assert!(
+        running.stderr().contains("so redsync ended the command"),
+        "{}",
+        running.stderr()
+    );
     running.signal(Signal::TERM);
     assert_eq!(running.outcome().code, Some(143));
     assert_eq!(terms().len(), 2);
@@ -37,7 +48,10 @@ fn lead_ends_its_command_when_the_leadership_is_lost_and_starts_it_again() {
 #[test]
 fn a_command_that_fails_on_one_machine_moves_to_another() {
     let server = RedisServer::start();
-    let (broken, sound) = (Machine::with_nodes([&server]), Machine::with_nodes([&server]));
+    let (broken, sound) = (
+        Machine::with_nodes([&server]),
+        Machine::with_nodes([&server]),
+    );
     let first = lead(&broken, "--owner broken", "echo run >> runs; exit 3");
     broken.wait_for_file("runs");
 
@@ -45,16 +59,24 @@ fn a_command_that_fails_on_one_machine_moves_to_another() {
 
     sound.wait_for_file("pid");
     let leader = sound.redsync(["leader", "scheduler"]);
-    assert_eq!((leader.code, leader.stdout.as_str()), (Some(0), "sound\n"), "{leader}");
+    assert_eq!(
+        (leader.code, leader.stdout.as_str()),
+        (Some(0), "sound\n"),
+        "{leader}"
+    );
     // It writes this after its release.
     wait_until("the first one says why", SOON, || {
-        first.stderr().contains("the command has ended (exit status: 3)")
+        first
+            .stderr()
+            .contains("the command has ended (exit status: 3)")
     });
     // The first candidate campaigns again.
     wait_until("it waits", SOON, || server.waiting("scheduler") == 1);
     drop(second);
     let runs = broken.read("runs").lines().count();
-    wait_until("it runs its command again", SOON, || broken.read("runs").lines().count() > runs);
+    wait_until("it runs its command again", SOON, || {
+        broken.read("runs").lines().count() > runs
+    });
 }
 
 #[test]
@@ -69,21 +91,41 @@ fn what_a_command_leaves_running_ends_before_the_next_candidate_leads() {
 #[test]
 fn after_kill_9_of_the_leader_the_next_one_leads_within_the_expiry() {
     let server = RedisServer::start();
-    let (first, second) = (Machine::with_nodes([&server]), Machine::with_nodes([&server]));
-    let leader = lead(&first, "--expiry 2s --owner first", "echo $$ > pid; exec sleep 60");
+    let (first, second) = (
+        Machine::with_nodes([&server]),
+        Machine::with_nodes([&server]),
+    );
+    let leader = lead(
+        &first,
+        "--expiry 2s --owner first",
+        "echo $$ > pid; exec sleep 60",
+    );
     let command = first.wait_for_file("pid");
     // With this expiry, no heartbeat of the waiter finds the lock free in time.
-    let next = lead(&second, "--expiry 2m --owner second", "echo $$ > pid; exec sleep 60");
-    wait_until("the next one waits", SOON, || server.waiting("scheduler") == 1);
+    let next = lead(
+        &second,
+        "--expiry 2m --owner second",
+        "echo $$ > pid; exec sleep 60",
+    );
+    wait_until("the next one waits", SOON, || {
+        server.waiting("scheduler") == 1
+    });
 
     leader.signal(Signal::KILL);
     let left = server.pttl("scheduler");
     assert!(left <= 2_000, "the lease lasts for another {left} ms");
 
-    let leads = || server.get("scheduler").is_some_and(|token| token.ends_with("@second"));
+    let leads = || {
+        server
+            .get("scheduler")
+            .is_some_and(|token| token.ends_with("@second"))
+    };
     // The expiry, and a second for a busy machine.
     wait_until("the next one leads", Duration::from_secs(2 + 1), leads);
-    assert!(!is_alive(&command), "the former leader's command still runs");
+    assert!(
+        !is_alive(&command),
+        "the former leader's command still runs"
+    );
     second.wait_for_file("pid");
     drop(next);
 }
@@ -106,7 +148,9 @@ fn lead_survives_an_outage_of_the_nodes() {
 fn a_signal_ends_a_candidate_in_its_pause() {
     let machine = Machine::new();
     let running = lead(&machine, "", "exit 3");
-    wait_until("it pauses", SOON, || running.stderr().contains("campaigns again in"));
+    wait_until("it pauses", SOON, || {
+        running.stderr().contains("campaigns again in")
+    });
 
     running.signal(Signal::TERM);
 
@@ -137,13 +181,20 @@ fn leader_prints_the_owner_of_the_leader() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let vacant = machine.redsync(["leader", "api"]);
-        assert_eq!((vacant.code, vacant.stdout.as_str()), (Some(1), ""), "{vacant}");
+        assert_eq!(
+            (vacant.code, vacant.stdout.as_str()),
+            (Some(1), ""),
+            "{vacant}"
+        );
 
         let lead = "$redsync lead --once --owner 10.0.0.7:8080 api -- $redsync leader";
         let text = finish(&mut machine.shell(&format!("{lead} api")));
         assert_eq!(text.stdout, "10.0.0.7:8080\n", "{text}");
         let json = finish(&mut machine.shell(&format!("{lead} --json api")));
-        assert!(json.stdout.contains(r#""leader":"10.0.0.7:8080""#), "{json}");
+        assert!(
+            json.stdout.contains(r#""leader":"10.0.0.7:8080""#),
+            "{json}"
+        );
         assert!(json.stdout.contains(r#""state":"led""#), "{json}");
     }
 }
@@ -152,7 +203,11 @@ fn leader_prints_the_owner_of_the_leader() {
 fn leader_exits_with_69_if_no_majority_answers() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let outcome = machine.redsync(["leader", "api"]);
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(69), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(69), ""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -160,8 +215,15 @@ fn leader_exits_with_77_if_the_server_refuses_the_password() {
     let server = RedisServer::builder().password("sesame").start();
     let url = format!("redis://127.0.0.1:{}", server.port());
     let outcome = Machine::with_urls(&url).redsync(["leader", "api"]);
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(77), ""), "{outcome}");
-    assert!(outcome.stderr.contains("the server requires a password"), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(77), ""),
+        "{outcome}"
+    );
+    assert!(
+        outcome.stderr.contains("the server requires a password"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -173,9 +235,13 @@ fn leader_watch_prints_a_line_for_each_change() {
 
     let leader = lead(&machine, "--owner web-1", "exec sleep 60");
 
-    wait_until("the leader is known", SOON, || watching.stdout().ends_with("\nweb-1\n"));
+    wait_until("the leader is known", SOON, || {
+        watching.stdout().ends_with("\nweb-1\n")
+    });
     drop(leader);
-    wait_until("no candidate leads", SOON, || watching.stdout().ends_with("web-1\n\n"));
+    wait_until("no candidate leads", SOON, || {
+        watching.stdout().ends_with("web-1\n\n")
+    });
 }
 
 #[test]
@@ -185,8 +251,14 @@ fn quiet_reports_the_end_of_a_command_only_if_it_has_failed() {
 
     let running = lead(&machine, "-q", "[ -e ran ] && exit 3; touch ran");
 
-    wait_until("it reports the failure", SOON, || running.stderr().contains("(exit status: 3)"));
-    assert!(!running.stderr().contains("(exit status: 0)"), "{}", running.stderr());
+    wait_until("it reports the failure", SOON, || {
+        running.stderr().contains("(exit status: 3)")
+    });
+    assert!(
+        !running.stderr().contains("(exit status: 0)"),
+        "{}",
+        running.stderr()
+    );
 }
 
 #[test]
@@ -194,20 +266,35 @@ fn ctrl_z_stops_a_standby_that_has_led() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "echo $$ >> terms; exec sleep 60";
-    let mut command =
-        machine.command(["lead", "--expiry", "3s", "--timeout-factor", "0.25", "job", "-c", script]);
+    let mut command = machine.command([
+        "lead",
+        "--expiry",
+        "3s",
+        "--timeout-factor",
+        "0.25",
+        "job",
+        "-c",
+        script,
+    ]);
     // In a group of its own, as a shell starts a job. The kernel does not stop an orphaned group.
     let running = Running::start(command.process_group(0));
     let pid = running.pid().as_raw_nonzero().to_string();
     machine.wait_for_file("terms");
     server.set("job", "5f1c@other:1", Some(600_000));
-    wait_until("it stands by", SOON, || machine.redsync(["status", "job"]).stdout.contains("1 waiter"));
+    wait_until("it stands by", SOON, || {
+        machine
+            .redsync(["status", "job"])
+            .stdout
+            .contains("1 waiter")
+    });
 
     running.signal(Signal::TSTP);
     wait_until("it stops", SOON, || is_stopped(&pid));
     running.signal(Signal::CONT);
     server.command(&["DEL", "job"]);
 
-    wait_until("it leads again", SOON, || machine.read("terms").lines().count() == 2);
+    wait_until("it leads again", SOON, || {
+        machine.read("terms").lines().count() == 2
+    });
     assert!(!is_stopped(&pid));
 }

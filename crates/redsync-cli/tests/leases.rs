@@ -17,10 +17,18 @@ fn lock_status_extend_and_unlock_share_a_lease() {
 
         let status = machine.redsync(["status", "orders:42"]);
         assert_eq!(status.code, Some(0), "{status}");
-        assert!(status.stdout.starts_with("orders:42 is held by web-2:311 for another "), "{status}");
+        assert!(
+            status
+                .stdout
+                .starts_with("orders:42 is held by web-2:311 for another "),
+            "{status}"
+        );
         let fence = lease.rsplit(':').next().unwrap();
         let first_line = status.stdout.lines().next().unwrap();
-        assert!(first_line.ends_with(&format!("Z); latest fence {fence}")), "{status}");
+        assert!(
+            first_line.ends_with(&format!("Z); latest fence {fence}")),
+            "{status}"
+        );
 
         let extended = machine.redsync(["extend", &lease, "--expiry", "1h"]);
         assert_eq!(extended.code, Some(0), "{extended}");
@@ -30,7 +38,11 @@ fn lock_status_extend_and_unlock_share_a_lease() {
         assert!(status.stdout.contains("for another 59 min 5"), "{status}");
 
         let unlocked = machine.redsync(["unlock", longer]);
-        assert_eq!((unlocked.code, unlocked.stdout.as_str()), (Some(0), ""), "{unlocked}");
+        assert_eq!(
+            (unlocked.code, unlocked.stdout.as_str()),
+            (Some(0), ""),
+            "{unlocked}"
+        );
         let status = machine.redsync(["status", "orders:42"]);
         assert_eq!(
             (status.code, status.stdout.lines().next()),
@@ -46,18 +58,25 @@ fn extend_and_unlock_read_a_lease_from_stdin_as_text_or_json() {
     let machine = Machine::with_nodes([&server]);
     let pipe = "$redsync lock backup | $redsync extend - | $redsync unlock -";
     let outcome = finish(&mut machine.shell(pipe));
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
     assert_eq!(locks_on(&server), Vec::<String>::new());
 
-    let pipe =
-        "$redsync lock backup --json | $redsync extend --json --expiry 1m - | $redsync unlock --json -";
+    let pipe = "$redsync lock backup --json | $redsync extend --json --expiry 1m - | $redsync unlock --json -";
     let outcome = finish(&mut machine.shell(pipe));
     assert_eq!(outcome.code, Some(0), "{outcome}");
-    assert_eq!(json(&outcome.stdout), serde_json::json!({ "name": "backup", "outcome": "released" }));
+    assert_eq!(
+        json(&outcome.stdout),
+        serde_json::json!({ "name": "backup", "outcome": "released" })
+    );
     assert_eq!(locks_on(&server), Vec::<String>::new());
 
-    let outcome =
-        finish(&mut machine.shell("$redsync lock backup --try 2>/dev/null; exec $redsync unlock -"));
+    let outcome = finish(
+        &mut machine.shell("$redsync lock backup --try 2>/dev/null; exec $redsync unlock -"),
+    );
     assert_eq!(outcome.code, Some(64), "{outcome}");
     assert!(outcome.stderr.contains("no lease on stdin"), "{outcome}");
 }
@@ -70,14 +89,20 @@ fn lock_and_extend_print_the_lease_and_its_facts_as_json() {
     assert_eq!(locked["name"], "backup");
     assert_eq!(locked["token"].as_str(), server.get("backup").as_deref());
     assert_eq!(locked["expiry_ms"], 20_000);
-    assert!((10_000..20_000).contains(&locked["valid_for_ms"].as_u64().unwrap()), "{locked}");
+    assert!(
+        (10_000..20_000).contains(&locked["valid_for_ms"].as_u64().unwrap()),
+        "{locked}"
+    );
 
     let lease = locked["lease"].as_str().unwrap();
     let outcome = machine.redsync(["extend", "--json", "--expiry", "1m", lease]);
     let extended = json(&outcome.stdout);
     assert_eq!(extended["outcome"], "extended", "{outcome}");
     assert_eq!(extended["expiry_ms"], 60_000);
-    assert!((50_000..60_000).contains(&extended["valid_for_ms"].as_u64().unwrap()), "{extended}");
+    assert!(
+        (50_000..60_000).contains(&extended["valid_for_ms"].as_u64().unwrap()),
+        "{extended}"
+    );
     assert!(server.pttl("backup") > 50_000);
 }
 
@@ -103,7 +128,9 @@ fn a_second_unlock_reports_that_the_lease_is_not_there() {
     let again = machine.redsync(["unlock", "--quiet", &lease]);
     assert_eq!(again.code, Some(1), "{again}");
     assert!(
-        again.stderr.starts_with("redsync: cannot release lock \"backup\": its lease is not there"),
+        again
+            .stderr
+            .starts_with("redsync: cannot release lock \"backup\": its lease is not there"),
         "{again}"
     );
 }
@@ -116,7 +143,11 @@ fn extend_and_unlock_leave_another_clients_lock_alone() {
     server.set("backup", "stranger", Some(60_000));
     for command in ["extend", "unlock"] {
         let outcome = machine.redsync([command, &lease]);
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(1), ""), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(1), ""),
+            "{outcome}"
+        );
         assert!(outcome.stderr.contains("it is now held by"), "{outcome}");
         assert_eq!(server.get("backup").as_deref(), Some("stranger"));
     }
@@ -126,11 +157,18 @@ fn extend_and_unlock_leave_another_clients_lock_alone() {
 #[test]
 fn every_command_exits_with_69_if_its_node_is_unreachable() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
-    for command in [vec!["extend", LEASE], vec!["unlock", LEASE], vec!["status", "backup"]] {
+    for command in [
+        vec!["extend", LEASE],
+        vec!["unlock", LEASE],
+        vec!["status", "backup"],
+    ] {
         let outcome = machine.redsync(&command);
         assert_eq!(outcome.code, Some(69), "{command:?}: {outcome}");
         let said = format!("{}{}", outcome.stdout, outcome.stderr);
-        assert!(said.contains("redis://127.0.0.1:1: cannot connect"), "{command:?}: {outcome}");
+        assert!(
+            said.contains("redis://127.0.0.1:1: cannot connect"),
+            "{command:?}: {outcome}"
+        );
     }
 }
 
@@ -147,9 +185,11 @@ fn lock_releases_the_lock_if_it_cannot_print_the_lease() {
         let outcome = finish(&mut command);
         match code {
             Some(code) => assert_eq!(outcome.code, Some(code), "{outcome}"),
-            // `true` may end before or after redsync writes. If redsync writes in time, it keeps the lock,
-            // which is correct.
-            None => wait_until("the pipeline is done", SOON, || !machine.read("code").is_empty()),
+            // `true` may end before or after redsync writes. If redsync writes in time, it keeps
+            // the lock, which is correct.
+            None => wait_until("the pipeline is done", SOON, || {
+                !machine.read("code").is_empty()
+            }),
         }
         if outcome.stderr.contains("cannot write to stdout") {
             assert_eq!(locks_on(&server), Vec::<String>::new(), "{outcome}");
@@ -167,10 +207,14 @@ fn lock_takes_no_lock_if_stdout_is_closed() {
                 let script = format!("exec $redsync lock {options} --expiry 1h backup {closing}");
                 let outcome = finish(&mut machine.shell(&script));
                 assert_eq!(outcome.code, Some(1), "{script}: {outcome}");
-                let is_reported = outcome
-                    .stderr
-                    .contains("stdout is closed, so the lease would be lost; redsync did not take the lock");
-                assert_eq!(is_reported, !closing.contains("2>&-"), "{script}: {outcome}");
+                let is_reported = outcome.stderr.contains(
+                    "stdout is closed, so the lease would be lost; redsync did not take the lock",
+                );
+                assert_eq!(
+                    is_reported,
+                    !closing.contains("2>&-"),
+                    "{script}: {outcome}"
+                );
             }
         }
         let next = machine.run_sh("--try backup", "true");
@@ -182,11 +226,16 @@ fn lock_takes_no_lock_if_stdout_is_closed() {
 fn lock_accepts_dev_null_for_its_lease() {
     let machine = Machine::new();
     for output in ["> /dev/null", "> /dev/null 2>&1 < /dev/null", "1<> lease"] {
-        let outcome = finish(&mut machine.shell(&format!("exec $redsync lock --expiry 1s backup {output}")));
+        let outcome =
+            finish(&mut machine.shell(&format!("exec $redsync lock --expiry 1s backup {output}")));
         assert_eq!(outcome.code, Some(0), "{output}: {outcome}");
         let rival = machine.run_sh("--try backup", "true");
         assert_eq!(rival.code, Some(75), "{output}: {rival}");
-        assert_eq!(machine.run_sh("--wait 20s backup", "true").code, Some(0), "{output}");
+        assert_eq!(
+            machine.run_sh("--wait 20s backup", "true").code,
+            Some(0),
+            "{output}"
+        );
     }
     assert!(machine.read("lease").starts_with("redsync:1000:backup:"));
 }
@@ -196,17 +245,31 @@ fn unlock_and_extend_stop_reading_a_line_that_is_too_long() {
     let machine = Machine::new();
     for command in ["unlock", "extend"] {
         // A line without an end.
-        let outcome = finish(&mut machine.shell(&format!("yes x | tr -d '\\n' | $redsync {command} -")));
+        let outcome =
+            finish(&mut machine.shell(&format!("yes x | tr -d '\\n' | $redsync {command} -")));
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("longer than 64 KiB, so it is not a lease"), "{outcome}");
+        assert!(
+            outcome
+                .stderr
+                .contains("longer than 64 KiB, so it is not a lease"),
+            "{outcome}"
+        );
         assert!(outcome.stderr.len() < 400, "{outcome}");
-        let outcome = finish(&mut machine.shell(&format!("printf '\\377\\n' | $redsync {command} -")));
+        let outcome =
+            finish(&mut machine.shell(&format!("printf '\\377\\n' | $redsync {command} -")));
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("cannot read a lease from stdin"), "{outcome}");
+        assert!(
+            outcome.stderr.contains("cannot read a lease from stdin"),
+            "{outcome}"
+        );
     }
     // The longest possible name.
     let lease = machine.lock(&format!("--json {}", "ä".repeat(512)));
-    let outcome = finish(machine.shell("echo \"$lease\" | $redsync unlock -").env("lease", lease));
+    let outcome = finish(
+        machine
+            .shell("echo \"$lease\" | $redsync unlock -")
+            .env("lease", lease),
+    );
     assert_eq!(outcome.code, Some(0), "{outcome}");
 }
 
@@ -216,7 +279,10 @@ fn status_joins_the_words_of_an_owner() {
     let outcome = machine.redsync(["lock", "-q", "--owner", " nightly  job of web-2 ", "backup"]);
     assert_eq!(outcome.code, Some(0), "{outcome}");
     let status = machine.redsync(["status", "backup"]);
-    assert!(status.stdout.contains("held by nightly-job-of-web-2"), "{status}");
+    assert!(
+        status.stdout.contains("held by nightly-job-of-web-2"),
+        "{status}"
+    );
     for owner in ["", "  ", "a\u{1b}[31m", &"x".repeat(129)] {
         let outcome = machine.redsync(["lock", "--owner", owner, "another"]);
         assert_eq!(outcome.code, Some(64), "{outcome}");
@@ -231,21 +297,32 @@ fn a_low_limit_of_open_files_is_an_error_and_no_panic() {
     let mut worked = 0;
     // With fewer files, the system cannot load the program.
     for limit in 4..40 {
-        for command in ["run -q backup true", "lock -q --expiry 2s backup", "status -q backup"] {
+        for command in [
+            "run -q backup true",
+            "lock -q --expiry 2s backup",
+            "status -q backup",
+        ] {
             // A separate store, because the last round's lock may still be held.
             let script = format!("ulimit -n {limit} && exec $redsync {command}");
-            let outcome =
-                finish(machine.shell(&script).env("XDG_STATE_HOME", machine.path(&limit.to_string())));
+            let outcome = finish(
+                machine
+                    .shell(&script)
+                    .env("XDG_STATE_HOME", machine.path(&limit.to_string())),
+            );
             assert!(!outcome.stderr.contains("panicked"), "{script}: {outcome}");
             match outcome.code {
                 Some(0) => worked += 1,
                 code => {
                     assert_eq!(code, Some(1), "{script}: {outcome}");
-                    assert!(outcome.stderr.contains("raise the limit (ulimit -n)"), "{script}: {outcome}");
+                    assert!(
+                        outcome.stderr.contains("raise the limit (ulimit -n)"),
+                        "{script}: {outcome}"
+                    );
                 }
             }
         }
-        let help = finish(&mut machine.shell(&format!("ulimit -n {limit} && exec $redsync --help")));
+        let help =
+            finish(&mut machine.shell(&format!("ulimit -n {limit} && exec $redsync --help")));
         assert_eq!(help.code, Some(0), "{help}");
     }
     assert!(worked > 3, "{worked}");
@@ -256,19 +333,31 @@ fn a_closed_pipe_is_an_error_and_no_panic() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     // The only reader closes before redsync starts, so every write fails.
-    for command in
-        ["man", "completions bash", "status backup", "lock --expiry 1h backup", "--help", "--version"]
-    {
+    for command in [
+        "man",
+        "completions bash",
+        "status backup",
+        "lock --expiry 1h backup",
+        "--help",
+        "--version",
+    ] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let errors = machine.path("errors");
         let mut child = machine.command(command.split(' '));
-        let status = child.stdout(writer).stderr(File::create(&errors).unwrap()).status().unwrap();
+        let status = child
+            .stdout(writer)
+            .stderr(File::create(&errors).unwrap())
+            .status()
+            .unwrap();
         let said = fs::read_to_string(errors).unwrap();
         assert_eq!(status.code(), Some(1), "{command}: {said}");
         // The lease is lost with its reader, so that alone is worth a message.
         match command.starts_with("lock") {
-            true => assert!(said.contains("cannot write to stdout: its reader has ended"), "{said}"),
+            true => assert!(
+                said.contains("cannot write to stdout: its reader has ended"),
+                "{said}"
+            ),
             false => assert_eq!(said, "", "{command}"),
         }
     }
@@ -285,14 +374,22 @@ fn status_shows_the_answer_of_each_node() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let free = machine.redsync(["status", "backup"]);
-    assert!(free.stdout.starts_with("backup is free\n  redis://127.0.0.1:"), "{free}");
+    assert!(
+        free.stdout
+            .starts_with("backup is free\n  redis://127.0.0.1:"),
+        "{free}"
+    );
     assert_eq!(free.stdout.matches(": free\n").count(), 3, "{free}");
 
     machine.lock_on_all(&servers, "--owner web-2 backup");
     servers[2].kill();
     let held = machine.redsync(["status", "backup"]);
     assert_eq!(held.code, Some(0), "{held}");
-    assert!(held.stdout.starts_with("backup is held by web-2 for another "), "{held}");
+    assert!(
+        held.stdout
+            .starts_with("backup is held by web-2 for another "),
+        "{held}"
+    );
     assert_eq!(held.stdout.matches("held by web-2").count(), 3, "{held}");
     assert!(held.stdout.contains("cannot connect"), "{held}");
 
@@ -301,19 +398,42 @@ fn status_shows_the_answer_of_each_node() {
     assert_eq!(status["state"], "held", "{outcome}");
     assert_eq!(status["owner"], "web-2");
     assert_eq!(status["expires"], true);
-    assert!(status["time_left_ms"].as_u64().unwrap() <= 8_000, "{outcome}");
+    assert!(
+        status["time_left_ms"].as_u64().unwrap() <= 8_000,
+        "{outcome}"
+    );
     let nodes = status["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), 3);
     assert_eq!(nodes[0]["node"], servers[0].url());
-    assert_eq!(nodes[0]["holder"].as_str(), servers[0].get("backup").as_deref());
-    assert_eq!((&nodes[1]["state"], &nodes[1]["error"]), (&Value::from("held"), &Value::Null));
-    assert_eq!((&nodes[2]["state"], &nodes[2]["holder"]), (&Value::from("failed"), &Value::Null));
-    assert!(nodes[2]["error"].as_str().unwrap().contains("cannot connect"), "{outcome}");
+    assert_eq!(
+        nodes[0]["holder"].as_str(),
+        servers[0].get("backup").as_deref()
+    );
+    assert_eq!(
+        (&nodes[1]["state"], &nodes[1]["error"]),
+        (&Value::from("held"), &Value::Null)
+    );
+    assert_eq!(
+        (&nodes[2]["state"], &nodes[2]["holder"]),
+        (&Value::from("failed"), &Value::Null)
+    );
+    assert!(
+        nodes[2]["error"]
+            .as_str()
+            .unwrap()
+            .contains("cannot connect"),
+        "{outcome}"
+    );
 
     servers[1].kill();
     let unknown = machine.redsync(["status", "backup"]);
     assert_eq!(unknown.code, Some(69), "{unknown}");
-    assert!(unknown.stdout.starts_with("backup: state unknown, 2 of 3 nodes failed\n"), "{unknown}");
+    assert!(
+        unknown
+            .stdout
+            .starts_with("backup: state unknown, 2 of 3 nodes failed\n"),
+        "{unknown}"
+    );
 }
 
 #[test]
@@ -322,9 +442,16 @@ fn status_reports_a_key_that_never_expires() {
     let machine = Machine::with_nodes([&server]);
     server.set("backup", "somebody", None);
     let text = machine.redsync(["status", "backup"]);
-    assert!(text.stdout.starts_with("backup is held by token somebody forever"), "{text}");
+    assert!(
+        text.stdout
+            .starts_with("backup is held by token somebody forever"),
+        "{text}"
+    );
     let status = json(&machine.redsync(["status", "--json", "backup"]).stdout);
-    assert_eq!((&status["expires"], &status["time_left_ms"]), (&Value::Bool(false), &Value::Null));
+    assert_eq!(
+        (&status["expires"], &status["time_left_ms"]),
+        (&Value::Bool(false), &Value::Null)
+    );
 }
 
 #[test]
@@ -351,7 +478,13 @@ fn json_applies_to_errors_too() {
     server.kill();
     let silent = error(&machine.redsync(["lock", "--json", "--try", "backup"]));
     assert_eq!(silent["error"], "no_quorum");
-    assert!(silent["message"].as_str().unwrap().contains("the only node failed"), "{silent}");
+    assert!(
+        silent["message"]
+            .as_str()
+            .unwrap()
+            .contains("the only node failed"),
+        "{silent}"
+    );
 }
 
 #[track_caller]

@@ -17,7 +17,10 @@ fn lies() -> [Lie; 5] {
         Lie::Endless(b"*4096\r\n".to_vec(), b"*4096\r\n".to_vec()),
         Lie::Endless(b"+".to_vec(), b"x\n".to_vec()),
         // Each element alone is within bounds.
-        Lie::Endless(b"$900000\r\n".to_vec(), [b"x".repeat(900_000), b"\r\n$900000\r\n".to_vec()].concat()),
+        Lie::Endless(
+            b"$900000\r\n".to_vec(),
+            [b"x".repeat(900_000), b"\r\n$900000\r\n".to_vec()].concat(),
+        ),
     ]
 }
 
@@ -45,7 +48,13 @@ fn run_holds_a_lock_on_two_honest_nodes_beside_a_liar_without_using_memory() {
             let running = machine.start_sh("--expiry 3s name", &script);
             let outcome = running.outcome();
             assert_eq!(outcome.code, Some(0), "{name}: {outcome}");
-            let peak: u64 = machine.read("peak").split_whitespace().nth(1).unwrap().parse().unwrap();
+            let peak: u64 = machine
+                .read("peak")
+                .split_whitespace()
+                .nth(1)
+                .unwrap()
+                .parse()
+                .unwrap();
             assert!(peak < MOST, "{name}: {peak} KiB");
             most = most.max(peak);
         }

@@ -12,7 +12,10 @@ fn run_ends_a_command_at_its_maximum_hold_and_says_so() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         // The command has a sixth of the expiry to end. After that, redsync reports a late end.
-        let running = machine.start_sh("-q --expiry 2s --max-hold 3s backup", "echo $$ > pid; exec sleep 60");
+        let running = machine.start_sh(
+            "-q --expiry 2s --max-hold 3s backup",
+            "echo $$ > pid; exec sleep 60",
+        );
         let pid = machine.wait_for_file("pid");
         let outcome = running.outcome();
         assert_eq!(outcome.code, Some(74), "{outcome}");
@@ -48,21 +51,34 @@ fn a_clean_up_in_another_session_gets_no_sigterm() {
         "exec strace -o /dev/null -e trace=getdents64 -e inject=getdents64:delay_enter=200ms:when=1 \
          $redsync run -q --expiry 12s --max-hold 12s backup -- sh -c \"$WRAPPER\"",
     );
-    run.env("WRAPPER", "setsid sh -c \"$WORK\" & trap 'kill $!' TERM; wait; wait");
-    run.env("WORK", "trap 'sleep 0.4 && echo cleaned; exit' TERM; sleep 60 & while :; do wait; done");
+    run.env(
+        "WRAPPER",
+        "setsid sh -c \"$WORK\" & trap 'kill $!' TERM; wait; wait",
+    );
+    run.env(
+        "WORK",
+        "trap 'sleep 0.4 && echo cleaned; exit' TERM; sleep 60 & while :; do wait; done",
+    );
     let outcome = finish(&mut run);
     assert_eq!(outcome.code, Some(74), "{outcome}");
     // The shell may get two signals: that of the wrapper, and that of redsync.
-    assert!(outcome.stdout.starts_with("cleaned\n") && !outcome.stderr.contains("Terminated"), "{outcome}");
+    assert!(
+        outcome.stdout.starts_with("cleaned\n") && !outcome.stderr.contains("Terminated"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn what_a_command_starts_to_clean_up_gets_no_sigterm() {
-    // `timeout` leaves the command's group. The many processes make the search for such ones slower than the
-    // trap.
+    // `timeout` leaves the command's group. The many processes make the search for such ones slower
+    // than the trap.
     let script = "trap 'timeout 60 sleep 0.2 && echo cleaned; exit' TERM; for i in $(seq 200); do sleep 60 & done; wait";
     let outcome = Machine::new().run_sh("-q --expiry 12s --max-hold 12s backup", script);
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(74), "cleaned\n"), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(74), "cleaned\n"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -77,39 +93,60 @@ fn on_lost_warn_lets_a_command_outlive_its_maximum_hold() {
     wait_until("it says so", SOON, || running.stderr() == line);
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(5), line), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(5), line),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn sigcont_does_not_extend_the_maximum_hold() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let running = machine.start_sh("--expiry 2s --max-hold 2s backup", "echo $$ > pid; exec sleep 60");
+    let running = machine.start_sh(
+        "--expiry 2s --max-hold 2s backup",
+        "echo $$ > pid; exec sleep 60",
+    );
     machine.wait_for_file("pid");
     // Counts from the command's start, because a busy machine delays it.
     let held_since = Instant::now();
-    // After SIGCONT, redsync normally extends the lock. Here, that would move its end to three seconds.
-    wait_until("half of it has passed", SOON, || server.pttl("backup") < 1000);
+    // After SIGCONT, redsync normally extends the lock. Here, that would move its end to three
+    // seconds.
+    wait_until("half of it has passed", SOON, || {
+        server.pttl("backup") < 1000
+    });
     running.signal(Signal::CONT);
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     // With an extension, the command would end 2.6 s after the lock was taken, or later.
     let took = held_since.elapsed();
-    assert!(took < Duration::from_millis(2400), "it took {took:?}: {outcome}");
-    assert!(outcome.stderr.contains("reached its maximum hold"), "{outcome}");
+    assert!(
+        took < Duration::from_millis(2400),
+        "it took {took:?}: {outcome}"
+    );
+    assert!(
+        outcome.stderr.contains("reached its maximum hold"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn run_reports_a_loss_before_the_maximum_hold_as_a_loss() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let running = machine.start_sh("--expiry 1s --max-hold 1h backup", "echo $$ > pid; exec sleep 60");
+    let running = machine.start_sh(
+        "--expiry 1s --max-hold 1h backup",
+        "echo $$ > pid; exec sleep 60",
+    );
     machine.wait_for_file("pid");
     server.set("backup", "another client's token", None);
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(
-        outcome.stderr.contains(&crate::support::as_worded_here("was lost, so redsync ended the command: ")),
+        outcome.stderr.contains(&crate::support::as_worded_here(
+            "was lost, so redsync ended the command: "
+        )),
         "{outcome}"
     );
 }
@@ -122,7 +159,10 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
             "--max-hold 5s backup",
             "--max-hold 5s is shorter than the expiry of 8s; set a shorter --expiry too",
         ),
-        ("--expiry 1m --max-hold 10s backup", "--max-hold 10s is shorter than the expiry of 60s"),
+        (
+            "--expiry 1m --max-hold 10s backup",
+            "--max-hold 10s is shorter than the expiry of 60s",
+        ),
         ("--max-hold 5 backup", "5 has no unit"),
     ] {
         let outcome = machine.run_sh(options, "echo ran > ran");
@@ -136,12 +176,34 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
 fn the_timeout_factor_sets_the_time_for_a_nodes_answer() {
     // The server greets, and then answers no request about a lock.
     let is_about_a_lock = |stage| matches!(stage, Stage::Acquire | Stage::Release);
-    let server = Liar::start(move |stage, _| is_about_a_lock(stage).then(|| Lie::Reply(Vec::new())));
+    let server =
+        Liar::start(move |stage, _| is_about_a_lock(stage).then(|| Lie::Reply(Vec::new())));
     let machine = Machine::with_urls(&server.url());
-    for (factor, words) in [("0.4", "did not answer within 400ms"), ("0.1", "did not answer within 100ms")] {
+    for (factor, words) in [
+        ("0.4", "did not answer within 400ms"),
+        ("0.1", "did not answer within 100ms"),
+    ] {
         for command in [
-            &["run", "--try", "--expiry", "1s", "--timeout-factor", factor, "backup", "--", "true"][..],
-            &["lock", "--try", "--expiry", "1s", "--timeout-factor", factor, "backup"][..],
+            &[
+                "run",
+                "--try",
+                "--expiry",
+                "1s",
+                "--timeout-factor",
+                factor,
+                "backup",
+                "--",
+                "true",
+            ][..],
+            &[
+                "lock",
+                "--try",
+                "--expiry",
+                "1s",
+                "--timeout-factor",
+                factor,
+                "backup",
+            ][..],
         ] {
             let outcome = machine.redsync(command);
             assert_eq!(outcome.code, Some(69), "{outcome}");
@@ -160,10 +222,14 @@ fn run_and_lock_refuse_an_invalid_timeout_factor() {
         ("NaN", "NaN is not between 0 and 1"),
         ("5%", "it is not a number; write 0.05 for 5 %"),
     ] {
-        for arguments in [["run", "backup", "--", "true"], ["lock", "backup", "--quiet", "--json"]] {
+        for arguments in [
+            ["run", "backup", "--", "true"],
+            ["lock", "backup", "--quiet", "--json"],
+        ] {
             let (command, rest) = arguments.split_first().unwrap();
             let option = format!("--timeout-factor={factor}");
-            let outcome = machine.redsync([*command, &option].into_iter().chain(rest.iter().copied()));
+            let outcome =
+                machine.redsync([*command, &option].into_iter().chain(rest.iter().copied()));
             assert_eq!(outcome.code, Some(64), "{outcome}");
             assert!(
                 outcome.said().contains(message) && outcome.stderr.contains("--timeout-factor"),

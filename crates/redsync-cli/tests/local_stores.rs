@@ -26,11 +26,19 @@ fn note() -> String {
 fn redsync_reports_the_scope_once_for_each_store_and_with_verbose() {
     let machine = Machine::new();
     let quiet = machine.run_sh("--quiet backup", "true");
-    assert_eq!((quiet.code, quiet.stderr.as_str()), (Some(0), ""), "{quiet}");
+    assert_eq!(
+        (quiet.code, quiet.stderr.as_str()),
+        (Some(0), ""),
+        "{quiet}"
+    );
     let first = machine.run_sh("backup", "true");
     assert_eq!((first.code, first.stderr), (Some(0), note()));
     let second = machine.run_sh("other", "true");
-    assert_eq!((second.code, second.stderr.as_str()), (Some(0), ""), "{second}");
+    assert_eq!(
+        (second.code, second.stderr.as_str()),
+        (Some(0), ""),
+        "{second}"
+    );
     let asked = machine.run_sh("-v backup", "true");
     assert!(asked.stderr.contains(&note()), "{asked}");
     let mut command = machine.command(["run", "backup", "--", "true"]);
@@ -42,21 +50,32 @@ fn redsync_reports_the_scope_once_for_each_store_and_with_verbose() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn redsync_warns_of_a_store_on_a_network_file_system_and_uses_it() {
-    for (system, is_shared) in
-        [("nfs4", true), ("fuse.sshfs", true), ("ext4", false), ("fuse.gocryptfs", false)]
-    {
+    for (system, is_shared) in [
+        ("nfs4", true),
+        ("fuse.sshfs", true),
+        ("ext4", false),
+        ("fuse.gocryptfs", false),
+    ] {
         let machine = Machine::new();
         let script = "echo \"1 2 $(stat -c %Hd:%Ld .) / /home rw - $SYSTEM server:/home rw\" > mounts; \
                       on_it() { sh -c 'mount --bind mounts /proc/$$/mountinfo && exec \"$redsync\" \"$@\"' sh \"$@\"; }; \
                       on_it run backup -- echo ran; on_it run backup -- echo again; on_it doctor; echo code $?";
-        let mut command = machine.shell("exec unshare --user --map-root-user --mount sh -c \"$script\"");
+        let mut command =
+            machine.shell("exec unshare --user --map-root-user --mount sh -c \"$script\"");
         let outcome = finish(command.env("script", script).env("SYSTEM", system));
         assert!(outcome.stdout.starts_with("ran\nagain\n"), "{outcome}");
-        let warning = format!("is on a network file system ({system}), where two machines can hold one lock");
-        let told = [&outcome.stderr, &outcome.stdout].map(|output| output.matches(&warning).count());
+        let warning =
+            format!("is on a network file system ({system}), where two machines can hold one lock");
+        let told =
+            [&outcome.stderr, &outcome.stdout].map(|output| output.matches(&warning).count());
         // At the first use, and by `doctor`.
         assert_eq!(told, [usize::from(is_shared); 2], "{outcome}");
-        assert!(outcome.stdout.ends_with(if is_shared { "code 1\n" } else { "code 0\n" }), "{outcome}");
+        assert!(
+            outcome
+                .stdout
+                .ends_with(if is_shared { "code 1\n" } else { "code 0\n" }),
+            "{outcome}"
+        );
     }
 }
 
@@ -98,15 +117,26 @@ fn an_empty_list_of_nodes_exits_with_64_and_takes_no_local_lock() {
     }
     assert!(!machine.path("ran").exists());
     assert!(!machine.path("state").exists());
-    let named =
-        ["run", "-q", "--node", &format!("sqlite://{}", machine.path("x.db").display()), "n", "--", "true"];
+    let named = [
+        "run",
+        "-q",
+        "--node",
+        &format!("sqlite://{}", machine.path("x.db").display()),
+        "n",
+        "--",
+        "true",
+    ];
     let outcome = finish(machine.command(named).env("REDSYNC_NODES", ""));
     assert_eq!(outcome.code, Some(0), "{outcome}");
 }
 
 #[test]
 fn commas_semicolons_blanks_and_newlines_separate_nodes() {
-    let servers = [RedisServer::start(), RedisServer::start(), RedisServer::start()];
+    let servers = [
+        RedisServer::start(),
+        RedisServer::start(),
+        RedisServer::start(),
+    ];
     let [a, b, c] = servers.each_ref().map(RedisServer::url);
     for list in [
         format!("{a},{b},{c}"),
@@ -125,7 +155,10 @@ fn commas_semicolons_blanks_and_newlines_separate_nodes() {
 
 #[test]
 fn nodes_may_stand_in_quotes_and_after_a_byte_order_mark() {
-    let servers = [RedisServer::start(), RedisServer::builder().password("p=w").start()];
+    let servers = [
+        RedisServer::start(),
+        RedisServer::builder().password("p=w").start(),
+    ];
     let a = servers[0].url();
     let b = format!("{},password=p=w,ssl=False", servers[1].address());
     for list in [
@@ -144,16 +177,27 @@ fn nodes_may_stand_in_quotes_and_after_a_byte_order_mark() {
     }
     let cut_off = Machine::with_urls(&format!("\"{a},")).redsync(["status", "backup"]);
     assert_eq!(cut_off.code, Some(64), "{cut_off}");
-    assert!(cut_off.stderr.contains("REDSYNC_NODES: a quote in it has no end"), "{cut_off}");
+    assert!(
+        cut_off
+            .stderr
+            .contains("REDSYNC_NODES: a quote in it has no end"),
+        "{cut_off}"
+    );
 }
 
 #[test]
 fn a_host_without_a_scheme_exits_with_64() {
-    for list in ["redis://10.0.0.1,10.0.0.2:6379", "redis://:hunter2@db-1;db-2", "redis://db-1 db-2"] {
+    for list in [
+        "redis://10.0.0.1,10.0.0.2:6379",
+        "redis://:hunter2@db-1;db-2",
+        "redis://db-1 db-2",
+    ] {
         let outcome = Machine::with_urls(list).redsync(["status", "backup"]);
         assert_eq!(outcome.code, Some(64), "{outcome}");
         assert!(
-            outcome.stderr.contains("write a scheme before each: redis://HOST1,redis://HOST2"),
+            outcome
+                .stderr
+                .contains("write a scheme before each: redis://HOST1,redis://HOST2"),
             "{outcome}"
         );
         assert!(!outcome.stderr.contains("hunter2"), "{outcome}");
@@ -166,13 +210,23 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
     let url = format!("sqlite://{}", machine.path("named.db").display());
     let both = machine.redsync(["status", "--machine", "--node", &url, "backup"]);
     assert_eq!(both.code, Some(64), "{both}");
-    assert!(both.stderr.contains("--machine and --node cannot be used together"), "{both}");
+    assert!(
+        both.stderr
+            .contains("--machine and --node cannot be used together"),
+        "{both}"
+    );
 
     let mut command = machine.command(["status", "backup"]);
-    let contradictory = finish(command.env("REDSYNC_NODES", &url).env("REDSYNC_MACHINE", "1"));
+    let contradictory = finish(
+        command
+            .env("REDSYNC_NODES", &url)
+            .env("REDSYNC_MACHINE", "1"),
+    );
     assert_eq!(contradictory.code, Some(64), "{contradictory}");
     assert!(
-        contradictory.stderr.contains("REDSYNC_NODES and REDSYNC_MACHINE are both set"),
+        contradictory
+            .stderr
+            .contains("REDSYNC_NODES and REDSYNC_MACHINE are both set"),
         "{contradictory}"
     );
 
@@ -182,12 +236,20 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
     assert!(machine.path("named.db").exists());
 
     for value in ["yes", "2", "1 1"] {
-        let outcome = finish(machine.command(["status", "backup"]).env("REDSYNC_MACHINE", value));
+        let outcome = finish(
+            machine
+                .command(["status", "backup"])
+                .env("REDSYNC_MACHINE", value),
+        );
         assert_eq!(outcome.code, Some(64), "{outcome}");
         assert!(outcome.stderr.contains("it must be 1 or 0"), "{outcome}");
     }
     for value in ["", "0"] {
-        let outcome = finish(machine.command(["status", "-q", "backup"]).env("REDSYNC_MACHINE", value));
+        let outcome = finish(
+            machine
+                .command(["status", "-q", "backup"])
+                .env("REDSYNC_MACHINE", value),
+        );
         assert_eq!(outcome.code, Some(0), "{outcome}");
         assert!(outcome.stdout.contains("store of user"), "{outcome}");
     }
@@ -200,7 +262,11 @@ fn a_shared_file_gets_its_mode_with_any_umask() {
         "umask 077; exec \"$redsync\" run -q --node \"sqlite://$PWD/locks.db?mode=0660\" backup -- stat -c %a \
          locks.db locks.db-wal locks.db-shm",
     ));
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "660\n660\n660\n"), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(0), "660\n660\n660\n"),
+        "{outcome}"
+    );
     let refused = machine.redsync(["status", "--node", "sqlite:///locks.db?mode=0777", "backup"]);
     assert_eq!(refused.code, Some(64), "{refused}");
     assert!(refused.stderr.contains("0600, 0660 or 0666"), "{refused}");
@@ -256,9 +322,17 @@ fn redsync_creates_nothing_in_another_users_home() {
                   for state in open taken; do XDG_STATE_HOME=$PWD/$state HOME= nobody ./redsync status -q backup; echo code $?; done; \
                   chown 2000 home; XDG_STATE_HOME= HOME=$PWD/home nobody ./redsync status -q backup; echo code $?";
     let outcome = privately(&machine, script);
-    let codes: Vec<&str> = outcome.stdout.lines().filter(|line| line.starts_with("code")).collect();
+    let codes: Vec<&str> = outcome
+        .stdout
+        .lines()
+        .filter(|line| line.starts_with("code"))
+        .collect();
     // redsync accepts a public directory of root, but not another user's directory within it.
-    assert_eq!(codes, ["code 0", "code 0", "code 0", "code 73", "code 73"], "{outcome}");
+    assert_eq!(
+        codes,
+        ["code 0", "code 0", "code 0", "code 73", "code 73"],
+        "{outcome}"
+    );
     for said in [
         "ignoring HOME: ",
         "ignoring XDG_STATE_HOME: ",
@@ -270,8 +344,8 @@ fn redsync_creates_nothing_in_another_users_home() {
     }
 }
 
-/// Runs a script as root in a separate mount namespace, where `/run/lock` is empty, as after boot. `nobody
-/// COMMAND` runs a command as another user, who can use `./redsync`.
+/// Runs a script as root in a separate mount namespace, where `/run/lock` is empty, as after boot.
+/// `nobody COMMAND` runs a command as another user, who can use `./redsync`.
 ///
 /// Panics without the necessary permissions.
 #[track_caller]
@@ -289,7 +363,10 @@ fn privately(machine: &Machine, script: &str) -> Outcome {
     let mut command = machine.shell("exec unshare --mount sh -c \"echo unshared >&2; $script\"");
     let mut outcome = finish(command.env("script", format!("{prelude}{script}")));
     let said = outcome.stderr.strip_prefix("unshared\n").map(str::to_owned);
-    assert!(said.is_some() && ![Some(99), Some(127)].contains(&outcome.code), "{NEEDS}; {outcome}");
+    assert!(
+        said.is_some() && ![Some(99), Some(127)].contains(&outcome.code),
+        "{NEEDS}; {outcome}"
+    );
     outcome.stderr = said.unwrap_or_default();
     outcome
 }
@@ -320,9 +397,12 @@ fn the_store_of_the_machine_and_servers_are_inherited_and_give_way_to_a_variable
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn users_of_one_machine_exclude_each_other_in_any_order() {
-    for (first, second) in
-        [("nobody", "root"), ("root", "nobody"), ("nobody", "second"), ("second", "nobody")]
-    {
+    for (first, second) in [
+        ("nobody", "root"),
+        ("root", "nobody"),
+        ("nobody", "second"),
+        ("second", "nobody"),
+    ] {
         let machine = Machine::new();
         let script = format!(
             "umask 077; \
@@ -337,8 +417,15 @@ fn users_of_one_machine_exclude_each_other_in_any_order() {
         );
         let outcome = privately(&machine, &script);
         let lines: Vec<&str> = outcome.stdout.lines().collect();
-        assert_eq!(lines[..2], ["code 75", "code 75"], "{first}, {second}: {outcome}");
-        assert!(lines[2].starts_with("backup is held by"), "{first}, {second}: {outcome}");
+        assert_eq!(
+            lines[..2],
+            ["code 75", "code 75"],
+            "{first}, {second}: {outcome}"
+        );
+        assert!(
+            lines[2].starts_with("backup is held by"),
+            "{first}, {second}: {outcome}"
+        );
         let store = "store of all users of this machine: /run/lock/redsync/locks.db";
         assert!(lines[3].contains(store), "{first}, {second}: {outcome}");
         assert_eq!(
@@ -357,7 +444,10 @@ fn users_of_one_machine_exclude_each_other_in_any_order() {
             ],
             "{first}, {second}: {outcome}"
         );
-        let told = outcome.stderr.matches("redsync: locking for all users on this machine only").count();
+        let told = outcome
+            .stderr
+            .matches("redsync: locking for all users on this machine only")
+            .count();
         assert_eq!(told, 1, "{first}, {second}: {outcome}");
     }
 }
@@ -370,14 +460,25 @@ fn users_who_start_together_create_one_store() {
                   'n=$(cat count); echo $((n + 1)) > count' & done; }; \
                   echo 0 > count; chmod 666 count; count nobody; count root; count second; wait; cat count";
     let outcome = privately(&machine, script);
-    assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("24\n", ""), "{outcome}");
+    assert_eq!(
+        (outcome.stdout.as_str(), outcome.stderr.as_str()),
+        ("24\n", ""),
+        "{outcome}"
+    );
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn a_user_who_locks_run_lock_keeps_nobody_from_creating_the_store() {
-    let outcome = privately(&Machine::new(), "flock /run/lock ./redsync run -q --machine n -- echo ran");
-    assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("ran\n", ""), "{outcome}");
+    let outcome = privately(
+        &Machine::new(),
+        "flock /run/lock ./redsync run -q --machine n -- echo ran",
+    );
+    assert_eq!(
+        (outcome.stdout.as_str(), outcome.stderr.as_str()),
+        ("ran\n", ""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -398,7 +499,11 @@ fn redsync_follows_no_link_that_another_user_puts_in_the_stores_place() {
     let refused = ["code 73"; 4];
     let lines: Vec<&str> = outcome.stdout.lines().collect();
     assert_eq!(lines[..4], refused, "{outcome}");
-    assert_eq!(lines[4..8], ["root 755", "ran", "code 0", "code 73"], "{outcome}");
+    assert_eq!(
+        lines[4..8],
+        ["root 755", "ran", "code 0", "code 73"],
+        "{outcome}"
+    );
     assert_eq!(lines[8..], ["secret", "redsync", "secret"], "{outcome}");
     for said in [
         "/run/lock/redsync is no directory; remove it as root",
@@ -419,8 +524,16 @@ fn redsync_explains_a_missing_or_unusable_run_lock() {
                   ./redsync status -q --machine n; echo code $?; nobody ./redsync run -q --machine n -- true; echo code $?; \
                   rm -r /run/lock/redsync; chmod 777 /run/lock; ./redsync status -q --machine n; echo code $?";
     let outcome = privately(&machine, script);
-    let codes: Vec<&str> = outcome.stdout.lines().filter(|line| line.starts_with("code")).collect();
-    assert_eq!(codes, ["code 73", "code 73", "code 0", "code 0", "code 73"], "{outcome}");
+    let codes: Vec<&str> = outcome
+        .stdout
+        .lines()
+        .filter(|line| line.starts_with("code"))
+        .collect();
+    assert_eq!(
+        codes,
+        ["code 73", "code 73", "code 0", "code 0", "code 73"],
+        "{outcome}"
+    );
     let said = format!("{}{}", outcome.stdout, outcome.stderr);
     for part in [
         "there is no directory /run/lock for the store of all users; create it as root (install -d -m 1777 /run/lock)",
@@ -447,10 +560,18 @@ fn a_full_disk_ends_no_job_and_refuses_a_new_store() {
                   full() { ./redsync run -q --node sqlite://$PWD/full/locks.db job -- echo WRONG; echo code $?; }; \
                   full; rm -f full/locks.db*; truncate -s -4096 full/fill; full";
     let outcome = privately(&machine, script);
-    let expected = ["code 75", "survived", "code 0", "survived", "code 0", "code 73", "code 73"];
-    assert_eq!(outcome.stdout.lines().collect::<Vec<_>>(), expected, "{outcome}");
+    let expected = [
+        "code 75", "survived", "code 0", "survived", "code 0", "code 73", "code 73",
+    ];
+    assert_eq!(
+        outcome.stdout.lines().collect::<Vec<_>>(),
+        expected,
+        "{outcome}"
+    );
     // In the second case, only the beginning of the store has room.
-    let full = |line: &&str| line.contains("full/locks.db") && line.contains("disk") && line.contains("full");
+    let full = |line: &&str| {
+        line.contains("full/locks.db") && line.contains("disk") && line.contains("full")
+    };
     assert_eq!(outcome.stderr.lines().filter(full).count(), 2, "{outcome}");
 }
 
@@ -464,11 +585,18 @@ fn a_disk_that_is_full_for_one_write_is_named_and_leaves_a_usable_store() {
             "command -v strace > /dev/null || exit 99; \
              strace -f -o /dev/null -e trace=pwrite64 -e inject=pwrite64:error=ENOSPC:when={write} {run} || {run}"
         )));
-        assert_ne!(outcome.code, Some(99), "there is no strace; install it with: apt-get install strace");
+        assert_ne!(
+            outcome.code,
+            Some(99),
+            "there is no strace; install it with: apt-get install strace"
+        );
         assert_eq!(outcome.stdout, "ran\n", "write {write}: {outcome}");
         let said = &outcome.stderr;
         // Later writes are repeated, and then nothing fails.
         let is_repeated = write > 3 && said.is_empty();
-        assert!(is_repeated || (said.contains("disk") && said.contains("full")), "write {write}: {outcome}");
+        assert!(
+            is_repeated || (said.contains("disk") && said.contains("full")),
+            "write {write}: {outcome}"
+        );
     }
 }

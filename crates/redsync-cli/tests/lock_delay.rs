@@ -17,7 +17,11 @@ fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {
         assert_eq!(lost.code, Some(74), "{lost}");
         let next = machine.run_sh("-q mail", "true");
         assert_eq!(next.code, Some(0), "{next}");
-        assert!(began.elapsed() > Duration::from_millis(2_900), "closed for {:?}", began.elapsed());
+        assert!(
+            began.elapsed() > Duration::from_millis(2_900),
+            "closed for {:?}",
+            began.elapsed()
+        );
     }
 }
 
@@ -25,7 +29,10 @@ fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {
 fn a_lock_stays_closed_for_the_delay_after_a_crash() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let running = machine.start_sh("--expiry 1s --lock-delay 1h mail", "echo $$ > pid; exec sleep 60");
+    let running = machine.start_sh(
+        "--expiry 1s --lock-delay 1h mail",
+        "echo $$ > pid; exec sleep 60",
+    );
     machine.wait_for_file("pid");
     running.signal(Signal::KILL);
     running.outcome();
@@ -37,8 +44,14 @@ fn a_release_opens_a_lock_with_a_delay_at_once() {
     let machine = Machine::new();
     let lease = machine.lock("-q --lock-delay 1h mail");
     let extended = machine.redsync(["extend", &lease]);
-    assert!(extended.stdout.starts_with("redsync:8000+3600000:mail:"), "{extended}");
+    assert!(
+        extended.stdout.starts_with("redsync:8000+3600000:mail:"),
+        "{extended}"
+    );
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
-    assert_eq!(machine.run_sh("-q --lock-delay 1h --try mail", "true").code, Some(0));
+    assert_eq!(
+        machine.run_sh("-q --lock-delay 1h --try mail", "true").code,
+        Some(0)
+    );
     assert_eq!(machine.run_sh("-q --try mail", "true").code, Some(0));
 }

@@ -9,7 +9,8 @@ use serde_json::Value;
 fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        let _holder = machine.start_sh("--owner web-1:20 backup", "echo held > held; exec sleep 60");
+        let _holder =
+            machine.start_sh("--owner web-1:20 backup", "echo held > held; exec sleep 60");
         machine.wait_for_file("held");
         let text = machine.redsync(["status", "backup"]);
         let begin = "backup is held by web-1:20, renewing (free in ";
@@ -17,21 +18,37 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
             text.stdout.starts_with(begin) && text.stdout.contains(" unless renewed), requested "),
             "{text}"
         );
-        assert!(text.stdout.contains(" s ago (20") && text.stdout.contains("Z)"), "{text}");
+        assert!(
+            text.stdout.contains(" s ago (20") && text.stdout.contains("Z)"),
+            "{text}"
+        );
         let json = object(&machine.redsync(["status", "--json", "backup"]));
         assert_eq!(
             (&json["state"], &json["renews"], &json["owner"]),
             (&"held".into(), &true.into(), &"web-1:20".into())
         );
-        let (since, now) = (json["since_ms"].as_u64().unwrap(), SystemClock.wall_micros() / 1000);
+        let (since, now) = (
+            json["since_ms"].as_u64().unwrap(),
+            SystemClock.wall_micros() / 1000,
+        );
         assert!(since <= now && now - since < 60_000, "{json}");
-        assert!(json["since"].as_str().unwrap().ends_with('Z') && json["time_left_ms"].is_u64(), "{json}");
+        assert!(
+            json["since"].as_str().unwrap().ends_with('Z') && json["time_left_ms"].is_u64(),
+            "{json}"
+        );
 
         machine.lock("--owner web-2:7 --expiry 1h report");
         let text = machine.redsync(["status", "report"]);
-        assert!(text.stdout.starts_with("report is held by web-2:7 for another 59 min "), "{text}");
+        assert!(
+            text.stdout
+                .starts_with("report is held by web-2:7 for another 59 min "),
+            "{text}"
+        );
         assert!(text.stdout.contains(", not renewing, requested "), "{text}");
-        assert_eq!(object(&machine.redsync(["status", "--json", "report"]))["renews"], false);
+        assert_eq!(
+            object(&machine.redsync(["status", "--json", "report"]))["renews"],
+            false
+        );
     }
 }
 
@@ -41,8 +58,15 @@ fn status_omits_unknown_facts_of_another_librarys_lock() {
     let machine = Machine::with_nodes([&server]);
     server.set("backup", "q1Zx+/b4u0r3o0B3m9nD3A==", Some(60_000));
     let text = machine.redsync(["status", "backup"]);
-    assert!(text.stdout.starts_with("backup is held by token q1Zx+/b4u0r3o0B3… for another 5"), "{text}");
-    assert!(!text.stdout.contains("renewing") && !text.stdout.contains("requested"), "{text}");
+    assert!(
+        text.stdout
+            .starts_with("backup is held by token q1Zx+/b4u0r3o0B3… for another 5"),
+        "{text}"
+    );
+    assert!(
+        !text.stdout.contains("renewing") && !text.stdout.contains("requested"),
+        "{text}"
+    );
     let json = object(&machine.redsync(["status", "--json", "backup"]));
     for member in ["since_ms", "since", "renews", "owner"] {
         assert_eq!(json[member], Value::Null, "{member}");
@@ -57,11 +81,19 @@ fn status_exit_code_reports_the_state() {
         server.set("contended", token, Some(600_000));
     }
     machine.lock("--expiry 1h held");
-    for (name, code, state) in [("held", 0, "held"), ("free", 1, "free"), ("contended", 75, "contended")] {
+    for (name, code, state) in [
+        ("held", 0, "held"),
+        ("free", 1, "free"),
+        ("contended", 75, "contended"),
+    ] {
         let plain = machine.redsync(["status", name]);
         assert_eq!(plain.code, Some(0), "{plain}");
         let json = machine.redsync(["status", "--exit-code", "--json", name]);
-        assert_eq!((json.code, object(&json)["state"].clone()), (Some(code), state.into()), "{json}");
+        assert_eq!(
+            (json.code, object(&json)["state"].clone()),
+            (Some(code), state.into()),
+            "{json}"
+        );
     }
     servers[0].kill();
     servers[1].kill();
@@ -75,8 +107,14 @@ fn a_failed_status_exit_code_differs_from_every_answer() {
     let machine = Machine::new();
     machine.lock("--expiry 1h held");
     for (script, said) in [
-        ("exec $redsync status --exit-code held > /dev/full", "cannot write to stdout: "),
-        ("ulimit -n 8; exec $redsync status --exit-code held", "raise the limit (ulimit -n)"),
+        (
+            "exec $redsync status --exit-code held > /dev/full",
+            "cannot write to stdout: ",
+        ),
+        (
+            "ulimit -n 8; exec $redsync status --exit-code held",
+            "raise the limit (ulimit -n)",
+        ),
     ] {
         let outcome = finish(&mut machine.shell(script));
         assert_eq!(outcome.code, Some(71), "{script}: {outcome}");
@@ -89,10 +127,18 @@ fn a_failed_status_exit_code_differs_from_every_answer() {
 #[test]
 fn status_does_not_claim_renewal_if_max_hold_is_one_expiry() {
     let machine = Machine::new();
-    let _limited =
-        machine.start_sh("--expiry 20s --max-hold 20s limited", "echo in > limited; exec sleep 60");
-    let _longer = machine.start_sh("--expiry 20s --max-hold 40s longer", "echo in > longer; exec sleep 60");
-    for (name, said) in [("limited", ", not renewing, "), ("longer", ", renewing (free in ")] {
+    let _limited = machine.start_sh(
+        "--expiry 20s --max-hold 20s limited",
+        "echo in > limited; exec sleep 60",
+    );
+    let _longer = machine.start_sh(
+        "--expiry 20s --max-hold 40s longer",
+        "echo in > longer; exec sleep 60",
+    );
+    for (name, said) in [
+        ("limited", ", not renewing, "),
+        ("longer", ", renewing (free in "),
+    ] {
         machine.wait_for_file(name);
         let text = machine.redsync(["status", "-q", name]);
         assert!(text.stdout.contains(said), "{text}");
@@ -106,10 +152,18 @@ fn status_reports_a_free_lock_as_withheld_after_a_restart() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let text = machine.redsync(["status", "--exit-code", "backup"]);
-    assert!(text.stdout.starts_with("backup is free, but cannot be taken yet"), "{text}");
+    assert!(
+        text.stdout
+            .starts_with("backup is free, but cannot be taken yet"),
+        "{text}"
+    );
     assert_eq!(text.code, Some(75), "{text}");
     let json = machine.redsync(["status", "--json", "backup"]);
-    assert_eq!((object(&json)["state"].clone(), json.code), ("withheld".into(), Some(0)), "{json}");
+    assert_eq!(
+        (object(&json)["state"].clone(), json.code),
+        ("withheld".into(), Some(0)),
+        "{json}"
+    );
 }
 
 #[test]
@@ -117,19 +171,37 @@ fn ls_prints_one_line_for_each_held_lock() {
     let nodes = servers(3);
     for machine in [Machine::new(), Machine::with_nodes(&nodes)] {
         let none = machine.redsync(["ls", "--quiet"]);
-        assert_eq!((none.code, none.stdout.as_str(), none.stderr.as_str()), (Some(0), "", ""), "{none}");
-        assert!(machine.redsync(["ls"]).stderr.contains("redsync: no lock is held; redsync asked "));
+        assert_eq!(
+            (none.code, none.stdout.as_str(), none.stderr.as_str()),
+            (Some(0), "", ""),
+            "{none}"
+        );
+        assert!(
+            machine
+                .redsync(["ls"])
+                .stderr
+                .contains("redsync: no lock is held; redsync asked ")
+        );
         let none = machine.redsync(["ls", "nightly-*"]);
-        assert!(none.stderr.contains("redsync: no held lock matches; redsync asked "), "{none}");
+        assert!(
+            none.stderr
+                .contains("redsync: no held lock matches; redsync asked "),
+            "{none}"
+        );
 
-        let _holder = machine.start_sh("--owner web-1:20 nightly-a", "echo held > held; exec sleep 60");
+        let _holder = machine.start_sh(
+            "--owner web-1:20 nightly-a",
+            "echo held > held; exec sleep 60",
+        );
         machine.wait_for_file("held");
         machine.lock("--owner web-2:7 --expiry 1h --no-fence nightly-bb");
         machine.lock("--expiry 1h other");
         let released = machine.lock("--expiry 1h released");
         machine.redsync(["unlock", &released]);
         // `unlock` does not wait for a slow node, and `ls --json` would list the lease there.
-        nodes.iter().for_each(|node| drop(node.command(&["DEL", "released"])));
+        nodes
+            .iter()
+            .for_each(|node| drop(node.command(&["DEL", "released"])));
 
         let text = machine.redsync(["ls", "nightly-*"]);
         let lines: Vec<&str> = text.stdout.lines().collect();
@@ -140,24 +212,42 @@ fn ls_prints_one_line_for_each_held_lock() {
                 && lines[0].contains(" s left)  fence "),
             "{text}"
         );
-        assert!(lines[0].contains("  fence 1") && lines[0].ends_with("  no waiters"), "{text}");
         assert!(
-            lines[1].starts_with("nightly-bb  web-2:7   requested ") && lines[1].contains("  59 min "),
+            lines[0].contains("  fence 1") && lines[0].ends_with("  no waiters"),
             "{text}"
         );
-        assert!(lines[1].contains(" left  ") && lines[1].contains("  no fence "), "{text}");
+        assert!(
+            lines[1].starts_with("nightly-bb  web-2:7   requested ")
+                && lines[1].contains("  59 min "),
+            "{text}"
+        );
+        assert!(
+            lines[1].contains(" left  ") && lines[1].contains("  no fence "),
+            "{text}"
+        );
 
         let json = object(&machine.redsync(["ls", "--json"]));
-        let names: Vec<&str> =
-            json["locks"].as_array().unwrap().iter().filter_map(|lock| lock["name"].as_str()).collect();
+        let names: Vec<&str> = json["locks"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|lock| lock["name"].as_str())
+            .collect();
         assert_eq!(names, ["nightly-a", "nightly-bb", "other"], "{json}");
-        assert_eq!((&json["complete"], &json["failed"]), (&true.into(), &Value::Array(Vec::new())), "{json}");
+        assert_eq!(
+            (&json["complete"], &json["failed"]),
+            (&true.into(), &Value::Array(Vec::new())),
+            "{json}"
+        );
         let first = &json["locks"][0];
         assert_eq!(
             (&first["renews"], &first["state"], &first["waiting"]),
             (&true.into(), &"held".into(), &0.into())
         );
-        assert!(first["fence"].is_u64() && json["locks"][1]["fence"].is_null(), "{json}");
+        assert!(
+            first["fence"].is_u64() && json["locks"][1]["fence"].is_null(),
+            "{json}"
+        );
     }
 }
 
@@ -166,8 +256,13 @@ fn ls_shows_the_number_of_waiters() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let _holder = machine.hold("backup");
-    let _waiters = [machine.start_sh("backup", "true"), machine.start_sh("backup", "true")];
-    redsync_testkit::wait_until("both wait", crate::support::SOON, || server.waiting("backup") == 2);
+    let _waiters = [
+        machine.start_sh("backup", "true"),
+        machine.start_sh("backup", "true"),
+    ];
+    redsync_testkit::wait_until("both wait", crate::support::SOON, || {
+        server.waiting("backup") == 2
+    });
     let text = machine.redsync(["ls"]);
     assert!(text.stdout.trim_end().ends_with("  2 waiters"), "{text}");
 }
@@ -183,7 +278,10 @@ fn ls_says_what_leases_mean_that_are_no_locks() {
 
     let lines: Vec<&str> = text.stdout.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
-    assert!(lines[0].starts_with("backup  ") && lines[0].ends_with("  no waiters"), "{text}");
+    assert!(
+        lines[0].starts_with("backup  ") && lines[0].ends_with("  no waiters"),
+        "{text}"
+    );
     assert!(
         lines[1].starts_with("backup:asked:") && lines[1].ends_with("  asks to release the lock"),
         "{text}"
@@ -193,19 +291,30 @@ fn ls_says_what_leases_mean_that_are_no_locks() {
 #[test]
 fn ls_shows_the_marks_of_jobs_only_on_request() {
     let machine = Machine::new();
-    machine.redsync(["once", "--every", "1h", "--owner", "web-1", "report", "--", "true"]);
+    machine.redsync([
+        "once", "--every", "1h", "--owner", "web-1", "report", "--", "true",
+    ]);
 
     let plain = machine.redsync(["ls"]);
 
-    assert!(plain.stdout.is_empty() && plain.stderr.contains("no lock is held"), "{plain}");
+    assert!(
+        plain.stdout.is_empty() && plain.stderr.contains("no lock is held"),
+        "{plain}"
+    );
     for request in ["report:done:*", "--all", "-v"] {
         let marks = machine.redsync(["ls", request]);
         assert!(
-            marks.stdout.starts_with("report:done:3600:") && marks.stdout.contains("  ran on web-1 "),
+            marks.stdout.starts_with("report:done:3600:")
+                && marks.stdout.contains("  ran on web-1 "),
             "{marks}"
         );
     }
-    assert!(machine.redsync(["ls", "--json"]).stdout.contains("report:done:3600:"));
+    assert!(
+        machine
+            .redsync(["ls", "--json"])
+            .stdout
+            .contains("report:done:3600:")
+    );
 }
 
 #[test]
@@ -218,7 +327,11 @@ fn one_long_name_does_not_widen_the_other_lines_of_ls() {
     let text = machine.redsync(["ls"]);
 
     assert!(text.stdout.starts_with("a   "), "{text}");
-    assert_eq!(text.stdout.lines().filter(|line| line.len() < 200).count(), 2, "{text}");
+    assert_eq!(
+        text.stdout.lines().filter(|line| line.len() < 200).count(),
+        2,
+        "{text}"
+    );
 }
 
 #[test]
@@ -234,7 +347,9 @@ fn ls_hides_other_keys_and_all_shows_possible_locks() {
     // A redsync client waits for another library's lock, which has no expiry.
     server.set("foreign", "token", None);
     let _waiter = machine.start_sh("foreign", "true");
-    redsync_testkit::wait_until("it waits", crate::support::SOON, || server.waiting("foreign") == 1);
+    redsync_testkit::wait_until("it waits", crate::support::SOON, || {
+        server.waiting("foreign") == 1
+    });
 
     let names = |arguments: &[&str]| -> Vec<String> {
         let outcome = machine.redsync(arguments);
@@ -244,7 +359,12 @@ fn ls_hides_other_keys_and_all_shows_possible_locks() {
     };
     assert_eq!(names(&["ls"]), ["foreign", "ours"]);
     assert_eq!(names(&["ls", "--all"]), ["foreign", "ours", "session"]);
-    assert!(machine.redsync(["ls", "foreign"]).stdout.contains("  never expires  "));
+    assert!(
+        machine
+            .redsync(["ls", "foreign"])
+            .stdout
+            .contains("  never expires  ")
+    );
 }
 
 #[test]
@@ -256,9 +376,15 @@ fn ls_shows_contended_locks_only_with_verbose() {
     servers[1].command(&["DEL", "backup"]);
     servers[2].set("backup", &token.replace("web-1", "web-2"), Some(600_000));
     let quiet = machine.redsync(["ls"]);
-    assert_eq!((quiet.code, quiet.stdout.as_str()), (Some(0), ""), "{lease}: {quiet}");
+    assert_eq!(
+        (quiet.code, quiet.stdout.as_str()),
+        (Some(0), ""),
+        "{lease}: {quiet}"
+    );
     assert!(
-        quiet.stderr.contains("redsync: 1 name has leases on a minority of nodes only; -v shows them"),
+        quiet
+            .stderr
+            .contains("redsync: 1 name has leases on a minority of nodes only; -v shows them"),
         "{quiet}"
     );
     let all = machine.redsync(["ls", "-v"]);
@@ -277,13 +403,25 @@ fn ls_needs_a_majority_and_reports_failed_nodes() {
     machine.lock_on_all(&servers, "--expiry 1h backup");
     servers[0].kill();
     let outcome = machine.redsync(["ls"]);
-    assert_eq!((outcome.code, outcome.stdout.lines().count()), (Some(0), 1), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.lines().count()),
+        (Some(0), 1),
+        "{outcome}"
+    );
     assert!(outcome.stderr.contains(&servers[0].url()), "{outcome}");
     servers[1].kill();
     let outcome = machine.redsync(["ls"]);
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(69), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(69), ""),
+        "{outcome}"
+    );
     let json = machine.redsync(["ls", "--json"]);
-    assert_eq!((json.code, object(&json)["failed"].as_array().unwrap().len()), (Some(69), 2), "{json}");
+    assert_eq!(
+        (json.code, object(&json)["failed"].as_array().unwrap().len()),
+        (Some(69), 2),
+        "{json}"
+    );
 }
 
 #[test]
@@ -291,9 +429,18 @@ fn ls_escapes_control_characters_in_names_and_owners() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let digits = "0123456789abcdef0123456789abcdef01234567";
-    server.set("\x1b[31mred\r\n", &format!("{digits}@web\x1b]0;x\x07"), Some(600_000));
+    server.set(
+        "\x1b[31mred\r\n",
+        &format!("{digits}@web\x1b]0;x\x07"),
+        Some(600_000),
+    );
     let outcome = machine.redsync(["ls"]);
-    assert!(outcome.stdout.starts_with(r"$'\033[31mred\r\n'  web\u{1b}]0;x\u{7}  "), "{outcome}");
+    assert!(
+        outcome
+            .stdout
+            .starts_with(r"$'\033[31mred\r\n'  web\u{1b}]0;x\u{7}  "),
+        "{outcome}"
+    );
     assert_eq!(outcome.stdout.lines().count(), 1, "{outcome}");
 }
 
@@ -301,21 +448,37 @@ fn ls_escapes_control_characters_in_names_and_owners() {
 fn ls_refuses_an_empty_pattern_with_64() {
     let outcome = Machine::new().redsync(["ls", ""]);
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("invalid pattern: it is empty; * matches every name"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("invalid pattern: it is empty; * matches every name"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn ls_searches_many_keys_without_blocking_the_server() {
-    let server = RedisServer::builder().config("enable-debug-command", "yes").start();
+    let server = RedisServer::builder()
+        .config("enable-debug-command", "yes")
+        .start();
     let machine = Machine::with_nodes([&server]);
     server.command(&["DEBUG", "POPULATE", "3000", "session"]);
     machine.lock("--expiry 1h backup");
     let before = server.command_counts(["keys", "scan", "evalsha"]);
     let outcome = machine.redsync(["ls"]);
-    assert!(outcome.stdout.starts_with("backup  ") && outcome.code == Some(0), "{outcome}");
+    assert!(
+        outcome.stdout.starts_with("backup  ") && outcome.code == Some(0),
+        "{outcome}"
+    );
     let after = server.command_counts(["keys", "scan", "evalsha"]);
-    assert!(after[0] == before[0] && after[1] >= before[1] + 5, "small steps, and never KEYS: {after:?}");
-    assert!(after[2] >= before[2] + 30, "few keys in each script: {after:?}");
+    assert!(
+        after[0] == before[0] && after[1] >= before[1] + 5,
+        "small steps, and never KEYS: {after:?}"
+    );
+    assert!(
+        after[2] >= before[2] + 30,
+        "few keys in each script: {after:?}"
+    );
 }
 
 #[test]
@@ -325,9 +488,15 @@ fn version_shows_what_a_bug_report_needs() {
         let outcome = machine.redsync([flag]);
         let lines: Vec<&str> = outcome.stdout.lines().collect();
         assert_eq!((outcome.code, lines.len()), (Some(0), 2), "{outcome}");
-        assert!(lines[0].starts_with(concat!("redsync ", env!("CARGO_PKG_VERSION"), " (")), "{outcome}");
+        assert!(
+            lines[0].starts_with(concat!("redsync ", env!("CARGO_PKG_VERSION"), " (")),
+            "{outcome}"
+        );
         assert!(lines[0].contains(std::env::consts::ARCH), "{outcome}");
-        assert!(lines[1].contains("tls") && lines[1].contains("SQLite 3."), "{outcome}");
+        assert!(
+            lines[1].contains("tls") && lines[1].contains("SQLite 3."),
+            "{outcome}"
+        );
     }
 }
 

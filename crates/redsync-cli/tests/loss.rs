@@ -16,10 +16,15 @@ fn run_ends_a_command_whose_lock_another_client_took_and_leaves_the_lock_alone()
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(
-        outcome.stderr.contains("redsync: lock \"backup\" was lost, so redsync ended the command"),
+        outcome
+            .stderr
+            .contains("redsync: lock \"backup\" was lost, so redsync ended the command"),
         "{outcome}"
     );
-    assert_eq!(server.get("backup").as_deref(), Some("another client's token"));
+    assert_eq!(
+        server.get("backup").as_deref(),
+        Some("another client's token")
+    );
 }
 
 #[test]
@@ -35,7 +40,11 @@ fn run_kills_a_command_at_once_if_another_client_holds_its_lock() {
     running.signal(Signal::CONT);
     wait_until("the command is gone", SOON, || !is_alive(&pid));
     let took = looked.elapsed();
-    assert!(took < Duration::from_secs(1), "the command lived for {took:?}; {}", running.stderr());
+    assert!(
+        took < Duration::from_secs(1),
+        "the command lived for {took:?}; {}",
+        running.stderr()
+    );
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
 }
@@ -44,7 +53,8 @@ fn run_kills_a_command_at_once_if_another_client_holds_its_lock() {
 fn run_sends_sigterm_first_while_the_lock_is_still_held() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let script = "trap 'echo term > term; exit 0' TERM; echo $$ > pid; while :; do sleep 0.02; done";
+    let script =
+        "trap 'echo term > term; exit 0' TERM; echo $$ > pid; while :; do sleep 0.02; done";
     let running = machine.start_sh("--expiry 6s backup", script);
     machine.wait_for_file("pid");
     server.pause();
@@ -68,10 +78,15 @@ fn run_kills_a_command_after_sigterm_even_if_a_late_renewal_succeeds() {
     wait_until("the lock is renewed", SOON, || server.pttl("backup") > 3000);
     let outcome = running.outcome();
     // A sixth of the expiry, and some time for a busy machine.
-    assert!(signalled.elapsed() < Duration::from_secs(4), "the command lived on; {outcome}");
+    assert!(
+        signalled.elapsed() < Duration::from_secs(4),
+        "the command lived on; {outcome}"
+    );
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(
-        outcome.stderr.contains("could not be renewed in time, so redsync ended the command"),
+        outcome
+            .stderr
+            .contains("could not be renewed in time, so redsync ended the command"),
         "{outcome}"
     );
 }
@@ -88,7 +103,11 @@ fn on_lost_warn_sends_no_signal_and_warns_once() {
         let running = machine.start_sh("--on-lost warn --expiry 1s backup", &script);
         let pid = machine.wait_for_file("pid");
         server.set("backup", "another client's token", None);
-        wait_until("it warns", SOON, || running.stderr().contains("the command continues without it: "));
+        wait_until("it warns", SOON, || {
+            running
+                .stderr()
+                .contains("the command continues without it: ")
+        });
         assert!(is_alive(&pid));
         std::fs::write(go, "go\n").unwrap();
         let outcome = running.outcome();
@@ -97,7 +116,10 @@ fn on_lost_warn_sends_no_signal_and_warns_once() {
         assert!(outcome.stderr.contains("it is now held by"), "{outcome}");
         assert_eq!(machine.read("done"), "done\n", "{outcome}");
         assert!(!machine.path("term").exists(), "{outcome}");
-        assert_eq!(server.get("backup").as_deref(), Some("another client's token"));
+        assert_eq!(
+            server.get("backup").as_deref(),
+            Some("another client's token")
+        );
     }
 }
 
@@ -106,11 +128,20 @@ fn on_lost_warn_lets_a_command_outlive_hung_servers() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let go = machine.fifo("go");
-    let running = machine.start_sh("--on-lost warn --expiry 3s backup", "echo $$ > pid; read line < go");
+    let running = machine.start_sh(
+        "--on-lost warn --expiry 3s backup",
+        "echo $$ > pid; read line < go",
+    );
     machine.wait_for_file("pid");
     servers.iter().for_each(RedisServer::pause);
-    wait_until("it warns", SOON, || running.stderr().contains("was lost; the command continues"));
-    assert!(running.stderr().contains("did not answer within"), "{}", running.stderr());
+    wait_until("it warns", SOON, || {
+        running.stderr().contains("was lost; the command continues")
+    });
+    assert!(
+        running.stderr().contains("did not answer within"),
+        "{}",
+        running.stderr()
+    );
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
@@ -149,15 +180,17 @@ fn run_kills_children_that_outlive_the_command_after_a_loss() {
 fn run_ends_an_orphan_in_another_session_after_a_loss() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let script =
-        "(setsid sh -c 'trap : TERM; echo $$ > outside; while :; do sleep 0.02; done' &); exec sleep 60";
+    let script = "(setsid sh -c 'trap : TERM; echo $$ > outside; while :; do sleep 0.02; done' &); exec sleep 60";
     let running = machine.start_sh("--expiry 1s backup", script);
     let outside = machine.wait_for_file("outside");
     server.flushall();
     let outcome = running.outcome();
     let is_left = is_alive(&outside);
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(!is_left && outcome.stderr.contains("so redsync ended the command"), "{outcome}");
+    assert!(
+        !is_left && outcome.stderr.contains("so redsync ended the command"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -172,7 +205,11 @@ fn run_spares_processes_that_are_older_than_the_command() {
     server.flushall();
     let outcome = running.outcome();
     let is_left = is_alive(&before);
-    kill_process(Pid::from_raw(before.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    kill_process(
+        Pid::from_raw(before.parse().unwrap()).unwrap(),
+        Signal::KILL,
+    )
+    .unwrap();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(is_left, "{outcome}");
 }
@@ -182,17 +219,23 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let expiry = Duration::from_secs(6);
-    // The command ignores SIGTERM. The subshell avoids vfork(2), during which a stopped dash does not show as
-    // stopped.
+    // The command ignores SIGTERM. The subshell avoids vfork(2), during which a stopped dash does
+    // not show as stopped.
     let script = "trap '' TERM; echo $$ > pid; while :; do (sleep 0.02); done";
     let running = machine.start_sh("--expiry 6s backup", script);
     let pid = machine.wait_for_file("pid");
     // No server renews the lock after this.
     servers.iter().for_each(RedisServer::pause);
     let last_extension = Instant::now();
-    wait_until("the command runs no more", SOON, || is_stopped(&pid) || !is_alive(&pid));
+    wait_until("the command runs no more", SOON, || {
+        is_stopped(&pid) || !is_alive(&pid)
+    });
     let took = last_extension.elapsed();
-    assert!(took < expiry, "the command lived for {took:?}; {}", running.stderr());
+    assert!(
+        took < expiry,
+        "the command lived for {took:?}; {}",
+        running.stderr()
+    );
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
     assert!(
@@ -202,7 +245,9 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
         "{outcome}"
     );
     assert!(
-        ["did not answer within", "sends nothing within"].iter().any(|why| outcome.stderr.contains(why)),
+        ["did not answer within", "sends nothing within"]
+            .iter()
+            .any(|why| outcome.stderr.contains(why)),
         "{outcome}"
     );
 }
@@ -212,18 +257,27 @@ fn the_lock_survives_a_short_outage_of_every_server() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let go = machine.fifo("go");
-    let running = machine.start_sh("--expiry 6s backup", "echo $$ > pid; read line < go; exit 3");
+    let running = machine.start_sh(
+        "--expiry 6s backup",
+        "echo $$ > pid; read line < go; exit 3",
+    );
     machine.wait_for_file("pid");
     let before = servers[0].pttl("backup");
     servers.iter().for_each(RedisServer::pause);
-    // No event marks an outage of this length: longer than the time between two renewals, shorter than the
-    // expiry.
+    // No event marks an outage of this length: longer than the time between two renewals, shorter
+    // than the expiry.
     std::thread::sleep(Duration::from_millis(2500));
     servers.iter().for_each(RedisServer::resume);
-    wait_until("the lock is extended again", SOON, || servers[0].pttl("backup") > before - 1000);
+    wait_until("the lock is extended again", SOON, || {
+        servers[0].pttl("backup") > before - 1000
+    });
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(3), ""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -231,7 +285,10 @@ fn the_lock_survives_a_rolling_restart_of_servers_without_persistence() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let go = machine.fifo("go");
-    let running = machine.start_sh("--expiry 3s backup", "echo $REDSYNC_TOKEN > token; read line < go");
+    let running = machine.start_sh(
+        "--expiry 3s backup",
+        "echo $REDSYNC_TOKEN > token; read line < go",
+    );
     let token = machine.wait_for_file("token");
     // The command starts at a majority, which would not survive the first restart.
     wait_until("all nodes have the lease", SOON, || {
@@ -239,11 +296,17 @@ fn the_lock_survives_a_rolling_restart_of_servers_without_persistence() {
     });
     for server in &servers {
         server.restart();
-        wait_until("the lease is there again", SOON, || server.get("backup").as_ref() == Some(&token));
+        wait_until("the lease is there again", SOON, || {
+            server.get("backup").as_ref() == Some(&token)
+        });
     }
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -257,7 +320,10 @@ fn run_reports_a_loss_that_only_the_release_reveals() {
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(outcome.stderr.contains("was lost while the command ran"), "{outcome}");
+    assert!(
+        outcome.stderr.contains("was lost while the command ran"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -273,7 +339,14 @@ fn on_lost_warn_keeps_the_commands_code_if_only_the_release_reveals_a_loss() {
         std::fs::write(go, "go\n").unwrap();
         let outcome = running.outcome();
         assert_eq!(outcome.code, Some(code), "{outcome}");
-        assert_eq!(outcome.stderr.matches("was lost while the command ran").count(), 1, "{outcome}");
+        assert_eq!(
+            outcome
+                .stderr
+                .matches("was lost while the command ran")
+                .count(),
+            1,
+            "{outcome}"
+        );
     }
 }
 
@@ -282,11 +355,19 @@ fn run_reports_a_failed_release_and_keeps_the_commands_code() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let go = machine.fifo("go");
-    let running = machine.start_sh("--expiry 1h backup", "echo $$ > pid; read line < go; exit 4");
+    let running = machine.start_sh(
+        "--expiry 1h backup",
+        "echo $$ > pid; read line < go; exit 4",
+    );
     machine.wait_for_file("pid");
     server.kill();
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(4), "{outcome}");
-    assert!(outcome.stderr.contains("lock \"backup\" may stay taken until it expires"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("lock \"backup\" may stay taken until it expires"),
+        "{outcome}"
+    );
 }

@@ -13,7 +13,10 @@ fn the_manual_page_is_well_formed() {
     let page = machine.path("redsync.1");
     fs::write(&page, machine.redsync(["man"]).stdout).unwrap();
     let mut groff = Command::new("groff");
-    groff.args(["-ww", "-man", "-Tutf8"]).arg(&page).stdin(Stdio::null());
+    groff
+        .args(["-ww", "-man", "-Tutf8"])
+        .arg(&page)
+        .stdin(Stdio::null());
     let outcome = groff.output().unwrap_or_else(|error| {
         panic!(
             "cannot run groff: {error}; install it with: {}",
@@ -27,7 +30,10 @@ fn the_manual_page_is_well_formed() {
 #[test]
 fn the_manual_page_has_the_sections_that_operators_look_for() {
     let page = Machine::new().redsync(["man"]).stdout;
-    let sections: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix(".SH ")).collect();
+    let sections: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix(".SH "))
+        .collect();
     let wanted = [
         "NAME",
         "SYNOPSIS",
@@ -41,7 +47,12 @@ fn the_manual_page_has_the_sections_that_operators_look_for() {
         "\"SEE ALSO\"",
     ];
     assert_eq!(sections, wanted);
-    for part in ["[OPTIONS] NAME [\\-\\-] COMMAND", "flock(1)", "locks.db", "1m30s"] {
+    for part in [
+        "[OPTIONS] NAME [\\-\\-] COMMAND",
+        "flock(1)",
+        "locks.db",
+        "1m30s",
+    ] {
         assert!(page.contains(part), "no {part:?} in {page}");
     }
     assert!(!page.contains("redsync help"), "{page}");
@@ -50,26 +61,58 @@ fn the_manual_page_has_the_sections_that_operators_look_for() {
 #[test]
 fn the_help_and_the_manual_name_every_exit_code_and_every_variable() {
     let machine = Machine::new();
-    let (help, page) = (machine.redsync(["--help"]).stdout, machine.redsync(["man"]).stdout);
+    let (help, page) = (
+        machine.redsync(["--help"]).stdout,
+        machine.redsync(["man"]).stdout,
+    );
     let mut sources = String::new();
-    read_all(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), &mut sources);
-    let variables: BTreeSet<&str> = sources.split('"').filter(|word| is_variable(word)).collect();
-    for variable in ["REDSYNC_NODES", "REDSYNC_FENCE", "REDSYNC_NAME", "XDG_STATE_HOME"] {
-        assert!(variables.contains(variable), "no {variable} in {variables:?}");
+    read_all(
+        Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")),
+        &mut sources,
+    );
+    let variables: BTreeSet<&str> = sources
+        .split('"')
+        .filter(|word| is_variable(word))
+        .collect();
+    for variable in [
+        "REDSYNC_NODES",
+        "REDSYNC_FENCE",
+        "REDSYNC_NAME",
+        "XDG_STATE_HOME",
+    ] {
+        assert!(
+            variables.contains(variable),
+            "no {variable} in {variables:?}"
+        );
     }
     for variable in variables {
-        assert!(help.contains(variable) && page.contains(variable), "{variable} is not in the help");
+        assert!(
+            help.contains(variable) && page.contains(variable),
+            "{variable} is not in the help"
+        );
     }
     let exit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/exit.rs")).unwrap();
     let codes: BTreeSet<&str> = exit
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("Self::")?.split_once(" => ")?.1.strip_suffix(','))
+        .filter_map(|line| {
+            line.trim()
+                .strip_prefix("Self::")?
+                .split_once(" => ")?
+                .1
+                .strip_suffix(',')
+        })
         .filter(|code| code.parse::<u8>().is_ok())
         .collect();
     assert!(codes.len() >= 8, "{codes:?}");
     for code in codes {
-        assert!(help.contains(&format!("\n  {code} ")), "the help does not explain exit code {code}");
-        assert!(page.contains(&format!("\\fB{code}\\fR")), "the manual does not explain exit code {code}");
+        assert!(
+            help.contains(&format!("\n  {code} ")),
+            "the help does not explain exit code {code}"
+        );
+        assert!(
+            page.contains(&format!("\\fB{code}\\fR")),
+            "the manual does not explain exit code {code}"
+        );
     }
 }
 
@@ -87,9 +130,15 @@ fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
     let machine = Machine::new();
     for command in ["", "run", "lock", "extend"] {
         for option in ["-h", "--help"] {
-            let outcome = machine.redsync([command, option].into_iter().filter(|word| !word.is_empty()));
+            let outcome = machine.redsync(
+                [command, option]
+                    .into_iter()
+                    .filter(|word| !word.is_empty()),
+            );
             assert!(
-                outcome.stdout.contains("DUR is a number with its unit, ms, s, m or h"),
+                outcome
+                    .stdout
+                    .contains("DUR is a number with its unit, ms, s, m or h"),
                 "{command}: {outcome}"
             );
         }
@@ -100,7 +149,10 @@ fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
 fn the_short_help_begins_with_once_and_leaves_out_what_few_need() {
     let machine = Machine::new();
     let help = machine.redsync(["-h"]).stdout;
-    assert!(help.lines().count() <= 42 && help.contains("Commands:\n  once "), "{help}");
+    assert!(
+        help.lines().count() <= 42 && help.contains("Commands:\n  once "),
+        "{help}"
+    );
     let both = |option| machine.redsync([option]).stdout + &machine.redsync(["run", option]).stdout;
     let (short, long) = (both("-h"), both("--help"));
     for rare in ["\n  ask ", "--ask-signal", "--lock-delay", "CONFIRM_GRANTS"] {
@@ -111,8 +163,16 @@ fn the_short_help_begins_with_once_and_leaves_out_what_few_need() {
 #[test]
 fn the_help_of_run_has_the_usage_first_then_groups_and_both_traps() {
     let help = Machine::new().redsync(["run", "--help"]).stdout;
-    assert!(help.starts_with("Usage: redsync run ") && help.lines().count() <= 65, "{help}");
-    for part in ["\nWaiting:\n", "\nHolding:\n", "dead quorum for one expiry", "cron does not pass"] {
+    assert!(
+        help.starts_with("Usage: redsync run ") && help.lines().count() <= 65,
+        "{help}"
+    );
+    for part in [
+        "\nWaiting:\n",
+        "\nHolding:\n",
+        "dead quorum for one expiry",
+        "cron does not pass",
+    ] {
         assert!(help.contains(part), "no {part:?} in {help}");
     }
 }

@@ -30,18 +30,31 @@ fn a_refusal_says_that_a_server_may_only_be_new_to_redsync() {
     let server = RedisServer::start();
     let machine = Machine::with_urls(&format!("{}?failover=1s", server.url())).with_restart_guard();
     let outcome = machine.run_sh("--try job", "true");
-    assert!(outcome.code == Some(69) && outcome.stderr.contains("has not used before"), "{outcome}");
+    assert!(
+        outcome.code == Some(69) && outcome.stderr.contains("has not used before"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn a_refusal_names_the_line_of_the_nodes_file() {
     let machine = Machine::new();
-    fs::write(machine.path("nodes"), "# nodes\r\nredis://127.0.0.1:1\r\n\r\nredsi://127.0.0.1:2\r\n")
-        .unwrap();
+    fs::write(
+        machine.path("nodes"),
+        "# nodes\r\nredis://127.0.0.1:1\r\n\r\nredsi://127.0.0.1:2\r\n",
+    )
+    .unwrap();
     for command in ["ls", "doctor"] {
-        let outcome = finish(machine.command([command]).env("REDSYNC_NODES_FILE", "nodes"));
+        let outcome = finish(
+            machine
+                .command([command])
+                .env("REDSYNC_NODES_FILE", "nodes"),
+        );
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.starts_with("redsync: nodes: line 4: "), "{outcome}");
+        assert!(
+            outcome.stderr.starts_with("redsync: nodes: line 4: "),
+            "{outcome}"
+        );
     }
 }
 
@@ -58,32 +71,58 @@ fn calls_that_take_no_lock_check_no_expiry() {
         &["unlock", &lease],
     ] {
         let mut command = machine.command(words);
-        let outcome = finish(command.env("REDSYNC_MAX_EXPIRY", "1s").env("REDSYNC_RESTART_GUARD", "on"));
+        let outcome = finish(
+            command
+                .env("REDSYNC_MAX_EXPIRY", "1s")
+                .env("REDSYNC_RESTART_GUARD", "on"),
+        );
         assert_eq!(outcome.code, Some(0), "{words:?}: {outcome}");
     }
-    assert_eq!(machine.redsync(["run", "--try", "long", "--and", "job", "true"]).code, Some(0));
+    assert_eq!(
+        machine
+            .redsync(["run", "--try", "long", "--and", "job", "true"])
+            .code,
+        Some(0)
+    );
 }
 
 #[test]
 fn a_suggested_command_quotes_the_name() {
     let (machine, name) = (Machine::new(), "a $(touch x)");
-    let _holder = machine.start(["run", "--slots", "2", name, "-c", "echo > held; exec sleep 60"]);
+    let _holder = machine.start([
+        "run",
+        "--slots",
+        "2",
+        name,
+        "-c",
+        "echo > held; exec sleep 60",
+    ]);
     machine.wait_for_file("held");
     for (words, word) in [
         (&["run", name][..], "`redsync run 'a $(touch x)' COMMAND`"),
         (&["run", "--", name], "NAME -- 'a $(touch x)' "),
-        (&[name, "true"], "`redsync run [OPTIONS] 'a $(touch x)' COMMAND`"),
+        (
+            &[name, "true"],
+            "`redsync run [OPTIONS] 'a $(touch x)' COMMAND`",
+        ),
         (&["ask", name], " '{a $(touch x)}:redsync:slot:0' "),
     ] {
         let outcome = machine.redsync(words);
-        assert!(outcome.stderr.lines().last().unwrap().contains(word), "{outcome}");
+        assert!(
+            outcome.stderr.lines().last().unwrap().contains(word),
+            "{outcome}"
+        );
     }
 }
 
 #[test]
 fn each_variable_may_have_blanks_and_quotes_around_it() {
     let machine = Machine::new();
-    fs::write(machine.path("nodes"), format!("sqlite://{}\n", machine.path("named.db").display())).unwrap();
+    fs::write(
+        machine.path("nodes"),
+        format!("sqlite://{}\n", machine.path("named.db").display()),
+    )
+    .unwrap();
     for form in ["X\r", " X ", "\"X\"", "\u{feff}'X'\n"] {
         let mut command = machine.command(["run", "-v", "--expiry", "9s", "job", "true"]);
         for (variable, value) in [
@@ -108,17 +147,34 @@ fn limits_are_checked_before_any_node_is_asked() {
     let server = RedisServer::start();
     server.pause();
     let (machine, long) = (Machine::with_nodes([&server]), "x".repeat(1020));
-    let nodes: Vec<String> = (0..257).map(|number| format!("--node={}/{number}", server.url())).collect();
-    let many: Vec<&str> = ["ls"].into_iter().chain(nodes.iter().map(String::as_str)).collect();
+    let nodes: Vec<String> = (0..257)
+        .map(|number| format!("--node={}/{number}", server.url()))
+        .collect();
+    let many: Vec<&str> = ["ls"]
+        .into_iter()
+        .chain(nodes.iter().map(String::as_str))
+        .collect();
     for (words, cause) in [
-        (&["run", "--slots", "2147483647", "a", "true"][..], "more than 256"),
-        (&["run", "--slots", "3", &long, "true"], "it has 1020 bytes; for a semaphore, the most is 1007"),
+        (
+            &["run", "--slots", "2147483647", "a", "true"][..],
+            "more than 256",
+        ),
+        (
+            &["run", "--slots", "3", &long, "true"],
+            "it has 1020 bytes; for a semaphore, the most is 1007",
+        ),
         (&["ask", "a", &long], "invalid reason: it has 1020 bytes"),
         (&many, "257 nodes, and the most is 256"),
     ] {
         let outcome = machine.redsync(words);
-        assert!(outcome.code == Some(64) && outcome.stderr.contains(cause), "{outcome}");
-        assert!(outcome.net < Duration::from_millis(2500), "a connection takes 3 s to fail: {outcome}");
+        assert!(
+            outcome.code == Some(64) && outcome.stderr.contains(cause),
+            "{outcome}"
+        );
+        assert!(
+            outcome.net < Duration::from_millis(2500),
+            "a connection takes 3 s to fail: {outcome}"
+        );
     }
     server.resume();
 }
@@ -127,7 +183,14 @@ fn limits_are_checked_before_any_node_is_asked() {
 fn a_refusal_quotes_only_the_start_of_long_input() {
     let machine = Machine::new();
     for long in ["x".repeat(50_000), "x y".repeat(20_000)] {
-        for line in ["run --expiry X a true", "run --owner=X a true", "run -q a X", "X", "X true", "run X"] {
+        for line in [
+            "run --expiry X a true",
+            "run --owner=X a true",
+            "run -q a X",
+            "X",
+            "X true",
+            "run X",
+        ] {
             let outcome = machine.redsync(line.split(' ').map(|word| word.replace('X', &long)));
             assert!(
                 outcome.code != Some(0) && (20..400).contains(&outcome.stderr.len()),
@@ -144,7 +207,10 @@ fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
         let url = format!("redis://:{password}@127.0.0.1:1");
         for line in ["X status job", "run X", "run job -c true X", "run -- X job"] {
             let outcome = machine.redsync(line.split(' ').map(|word| word.replace('X', &url)));
-            assert!(outcome.code == Some(64) && !outcome.stderr.contains("hunter"), "{line}: {outcome}");
+            assert!(
+                outcome.code == Some(64) && !outcome.stderr.contains("hunter"),
+                "{line}: {outcome}"
+            );
         }
     }
 }

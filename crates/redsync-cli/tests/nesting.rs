@@ -16,9 +16,9 @@ fn run_and_lock_refuse_a_lock_that_an_enclosing_run_holds() {
             let outcome = finish(&mut machine.shell(script));
             assert_eq!(outcome.code, Some(64), "{script}: {outcome}");
             assert!(
-                outcome
-                    .stderr
-                    .contains("is held by an enclosing `redsync run`: waiting for it would deadlock"),
+                outcome.stderr.contains(
+                    "is held by an enclosing `redsync run`: waiting for it would deadlock"
+                ),
                 "{script}: {outcome}"
             );
             assert_eq!(outcome.stderr.lines().count(), 1, "{script}: {outcome}");
@@ -42,8 +42,9 @@ fn an_inner_run_may_take_the_same_name_on_other_nodes() {
 #[test]
 fn an_inner_try_reports_that_the_lock_is_taken() {
     let machine = Machine::new();
-    let outcome =
-        finish(&mut machine.shell("$redsync run -q backup -- $redsync run -q --try backup -- true"));
+    let outcome = finish(
+        &mut machine.shell("$redsync run -q backup -- $redsync run -q --try backup -- true"),
+    );
     assert_eq!(outcome.code, Some(75), "{outcome}");
 }
 
@@ -53,7 +54,10 @@ fn an_inner_run_may_wait_with_a_limit() {
     let script = "$redsync run -q backup -- $redsync run --wait 1s backup -- true";
     let outcome = finish(&mut machine.shell(script));
     assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(outcome.stderr.contains("lock \"backup\" is held by "), "{outcome}");
+    assert!(
+        outcome.stderr.contains("lock \"backup\" is held by "),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -62,7 +66,9 @@ fn a_process_that_outlived_its_lock_may_wait_for_it() {
     let _holder = machine.hold("backup");
     let mut command = machine.command(["run", "-q", "--wait", "1s", "backup", "--", "true"]);
     command.env("REDSYNC_HELD", "[[\"backup\",\"an older token\"]]");
-    command.env("REDSYNC_NAME", "backup").env("REDSYNC_TOKEN", "an older token");
+    command
+        .env("REDSYNC_NAME", "backup")
+        .env("REDSYNC_TOKEN", "an older token");
     let outcome = finish(&mut command);
     assert_eq!(outcome.code, Some(75), "{outcome}");
 }
@@ -91,5 +97,8 @@ fn an_outer_run_ends_the_command_of_an_inner_run() {
     let outcome = running.outcome();
     let is_left = is_alive(&pid);
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(!is_left && outcome.stderr.contains("so redsync ended the command"), "{outcome}");
+    assert!(
+        !is_left && outcome.stderr.contains("so redsync ended the command"),
+        "{outcome}"
+    );
 }

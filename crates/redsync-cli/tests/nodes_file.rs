@@ -24,7 +24,12 @@ fn redsync_reads_the_file_as_people_save_it() {
     ] {
         let outcome = with_file(&bytes, "$redsync ls --json");
         let listed: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
-        assert_eq!(listed["asked"], json!([a, b]), "{}: {outcome}", bytes.escape_ascii());
+        assert_eq!(
+            listed["asked"],
+            json!([a, b]),
+            "{}: {outcome}",
+            bytes.escape_ascii()
+        );
     }
 }
 
@@ -38,29 +43,61 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
     };
     for (text, before, said) in [
         ("", "", "nodes: it names no node"),
-        ("127.0.0.1:1,password=hunter2 #b,ssl=True\n", "", "may belong to a path or password"),
-        ("# redis://:hunter2@127.0.0.1:1\n", "", "nodes: it names no node"),
-        ("\n'redis://:hunter2@127.0.0.1:1", "", "nodes: line 2: a quote"),
+        (
+            "127.0.0.1:1,password=hunter2 #b,ssl=True\n",
+            "",
+            "may belong to a path or password",
+        ),
+        (
+            "# redis://:hunter2@127.0.0.1:1\n",
+            "",
+            "nodes: it names no node",
+        ),
+        (
+            "\n'redis://:hunter2@127.0.0.1:1",
+            "",
+            "nodes: line 2: a quote",
+        ),
         ("redis://:hunter2@127.0.0.1:port", "", "nodes: line 1: "),
         ("hunter2", "", "nodes: line 1: "),
         ("REDSYNC_PREFIX=a:", "", "nodes: it names no node"),
         ("prefix=hunter2", "", "write REDSYNC_PREFIX=VALUE"),
         ("--max-expiry 30s", "", "write REDSYNC_MAX_EXPIRY=VALUE"),
         ("REDSYNC_PREFIX='hunter2 #b'", "", "an open quote"),
-        ("REDSYNC_PREFIX=a redis://:hunter2@127.0.0.1:1", "", "has a blank"),
-        ("REDSYNC_PREFIX=a\nREDSYNC_PREFIX=b", "", "line 2: an earlier line"),
+        (
+            "REDSYNC_PREFIX=a redis://:hunter2@127.0.0.1:1",
+            "",
+            "has a blank",
+        ),
+        (
+            "REDSYNC_PREFIX=a\nREDSYNC_PREFIX=b",
+            "",
+            "line 2: an earlier line",
+        ),
         ("REDSYNC_PASSWORD=hunter2", "", "line 1: it is no setting"),
         ("REDSYNC_RESTART_GUARD=hunter2", "", "it must be on or off"),
         ("", "rm nodes;", "cannot read the nodes in nodes"),
-        ("", "rm nodes; mkdir nodes;", "cannot read the nodes in nodes"),
+        (
+            "",
+            "rm nodes; mkdir nodes;",
+            "cannot read the nodes in nodes",
+        ),
         ("", unreadable, "add this user to the file's group"),
         ("", "truncate -s 1M nodes;", "longer than 64 KiB"),
         ("", "REDSYNC_NODES_FILE=", "names no readable file"),
-        ("", "REDSYNC_NODES_FILE=redis://:hunter2@127.0.0.1:1", "names no readable file"),
+        (
+            "",
+            "REDSYNC_NODES_FILE=redis://:hunter2@127.0.0.1:1",
+            "names no readable file",
+        ),
     ] {
         for command in ["run -q job echo ran", "doctor"] {
             let outcome = with_file(text, &format!("{before} $redsync {command}"));
-            assert_eq!((outcome.code, &*outcome.stdout), (Some(64), ""), "{text} {before}: {outcome}");
+            assert_eq!(
+                (outcome.code, &*outcome.stdout),
+                (Some(64), ""),
+                "{text} {before}: {outcome}"
+            );
             assert!(
                 outcome.stderr.contains(said) && !outcome.stderr.contains("hunter2"),
                 "{said}: {outcome}"
@@ -92,7 +129,9 @@ fn a_command_uses_the_file_without_a_password_in_its_environment() {
     ] {
         let outcome = with_file(server.url(), script);
         assert!(
-            outcome.stdout.contains(&format!("{} (from /", server.address())),
+            outcome
+                .stdout
+                .contains(&format!("{} (from /", server.address())),
             "{script}: {}",
             outcome.stderr
         );
@@ -102,16 +141,30 @@ fn a_command_uses_the_file_without_a_password_in_its_environment() {
 
 #[test]
 fn doctor_names_the_file_and_warns_if_all_can_read_its_password() {
-    let closed = RedisServer::builder().persistent().password("hunter2").start();
+    let closed = RedisServer::builder()
+        .persistent()
+        .password("hunter2")
+        .start();
     let open = RedisServer::builder().persistent().start();
-    for (server, mode, quiet, code) in [(&closed, 644, "-q", 1), (&closed, 640, "", 0), (&open, 644, "", 0)] {
-        let outcome = with_file(server.url(), &format!("chmod {mode} nodes; $redsync doctor {quiet}"));
+    for (server, mode, quiet, code) in [
+        (&closed, 644, "-q", 1),
+        (&closed, 640, "", 0),
+        (&open, 644, "", 0),
+    ] {
+        let outcome = with_file(
+            server.url(),
+            &format!("chmod {mode} nodes; $redsync doctor {quiet}"),
+        );
         assert_eq!(outcome.code, Some(code), "{outcome}");
         assert!(
             outcome.stdout.starts_with("nodes from nodes\n") && !outcome.stdout.contains("hunter2"),
             "{outcome}"
         );
-        assert_eq!(outcome.stdout.contains("chmod 0640 nodes"), code == 1, "{outcome}");
+        assert_eq!(
+            outcome.stdout.contains("chmod 0640 nodes"),
+            code == 1,
+            "{outcome}"
+        );
     }
 }
 
@@ -123,7 +176,10 @@ fn once_and_lead_without_nodes_say_so_each_time() {
         for (machine, notes) in [(&alone, 1), (&alone, 1), (&in_fleet, 0)] {
             let outcome = machine.redsync(format!("{command} job true").split_whitespace());
             assert_eq!(
-                (outcome.code, outcome.stderr.matches("this machine only").count()),
+                (
+                    outcome.code,
+                    outcome.stderr.matches("this machine only").count()
+                ),
                 (Some(0), notes),
                 "{outcome}"
             );
@@ -140,7 +196,10 @@ fn the_settings_of_the_file_apply_to_its_nodes_as_people_write_them() {
         "\u{feff} REDSYNC_PREFIX = “prod:”\r",
     ] {
         server.flushall();
-        let file = format!("{line}\n{}\nREDSYNC_MAX_EXPIRY=30s\nREDSYNC_CONFIRM_GRANTS=on\n", server.url());
+        let file = format!(
+            "{line}\n{}\nREDSYNC_MAX_EXPIRY=30s\nREDSYNC_CONFIRM_GRANTS=on\n",
+            server.url()
+        );
         let outcome = with_file(
             file,
             "$redsync lock -v job && $redsync doctor; $redsync lock --restart-guard on --expiry 1m other",
@@ -148,8 +207,15 @@ fn the_settings_of_the_file_apply_to_its_nodes_as_people_write_them() {
         assert!(server.pttl("prod:job") > 0, "{line}: {outcome}");
         let shown = "settings: REDSYNC_PREFIX=\"prod:\", REDSYNC_RESTART_GUARD=off, REDSYNC_MAX_EXPIRY=30s, \
                      REDSYNC_CONFIRM_GRANTS=on\n";
-        assert!(outcome.stderr.contains(shown) && outcome.stdout.contains(shown), "{outcome}");
-        assert_eq!(outcome.code, Some(64), "the last expiry is too long: {outcome}");
+        assert!(
+            outcome.stderr.contains(shown) && outcome.stdout.contains(shown),
+            "{outcome}"
+        );
+        assert_eq!(
+            outcome.code,
+            Some(64),
+            "the last expiry is too long: {outcome}"
+        );
     }
 }
 
@@ -158,18 +224,45 @@ fn a_call_that_departs_from_the_settings_of_the_file_warns() {
     let [server, other] = [(); 2].map(|()| RedisServer::start());
     let file = format!("{}\nREDSYNC_PREFIX=prod:\n", server.url());
     for (call, on, key, warns) in [
-        ("$redsync lock --prefix test:".to_owned(), &server, "test:job", true),
-        ("REDSYNC_PREFIX=test: $redsync lock".to_owned(), &server, "test:job", true),
-        ("REDSYNC_PREFIX=prod: $redsync lock".to_owned(), &server, "prod:job", false),
+        (
+            "$redsync lock --prefix test:".to_owned(),
+            &server,
+            "test:job",
+            true,
+        ),
+        (
+            "REDSYNC_PREFIX=test: $redsync lock".to_owned(),
+            &server,
+            "test:job",
+            true,
+        ),
+        (
+            "REDSYNC_PREFIX=prod: $redsync lock".to_owned(),
+            &server,
+            "prod:job",
+            false,
+        ),
         ("$redsync lock --prefix ''".to_owned(), &server, "job", true),
-        (format!("$redsync lock --node {}", server.url()), &server, "job", true),
-        (format!("$redsync lock --node {}", other.url()), &other, "job", false),
+        (
+            format!("$redsync lock --node {}", server.url()),
+            &server,
+            "job",
+            true,
+        ),
+        (
+            format!("$redsync lock --node {}", other.url()),
+            &other,
+            "job",
+            false,
+        ),
     ] {
         on.flushall();
         let outcome = with_file(&file, &format!("{call} -q job"));
         assert!(on.pttl(key) > 0, "{call}: {outcome}");
         assert_eq!(
-            outcome.stderr.contains("nodes has REDSYNC_PREFIX=\"prod:\", but"),
+            outcome
+                .stderr
+                .contains("nodes has REDSYNC_PREFIX=\"prod:\", but"),
             warns,
             "{call}: {outcome}"
         );
@@ -179,18 +272,25 @@ fn a_call_that_departs_from_the_settings_of_the_file_warns() {
 #[test]
 fn a_lock_that_has_lost_its_prefix_says_so_once() {
     let server = RedisServer::start();
-    let script = "$redsync run -q job true; REDSYNC_PREFIX=prod: $redsync run -q job true; echo cron >&2
+    let script =
+        "$redsync run -q job true; REDSYNC_PREFIX=prod: $redsync run -q job true; echo cron >&2
                   $redsync run -q job true; $redsync run -q job true";
     let outcome = with_file(server.url(), script);
     let lines: Vec<&str> = outcome.stderr.lines().collect();
-    assert!(matches!(lines[..], ["cron", line] if line.contains("is REDSYNC_PREFIX missing?")), "{outcome}");
+    assert!(
+        matches!(lines[..], ["cron", line] if line.contains("is REDSYNC_PREFIX missing?")),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn unlock_with_another_prefix_does_not_claim_that_the_lease_has_ended() {
     let machine = Machine::new();
     let outcome = machine.redsync(["unlock", &machine.lock("--prefix prod: job")]);
-    assert!(outcome.code == Some(1) && outcome.stderr.contains("with another --prefix"), "{outcome}");
+    assert!(
+        outcome.code == Some(1) && outcome.stderr.contains("with another --prefix"),
+        "{outcome}"
+    );
 }
 
 /// Runs `script` on a machine whose file `nodes` has these bytes.
@@ -205,13 +305,28 @@ fn a_suspect_line_counts_as_written_and_quiet_warns_until_it_changes() {
     let server = RedisServer::start();
     let machine = Machine::new();
     let lock = |prefix: &str, name: &str| {
-        fs::write(machine.path("nodes"), format!("{}\nREDSYNC_PREFIX={prefix}\n", server.url())).unwrap();
-        finish(machine.command(["lock", "-q", "--expiry", "1h", name]).env("REDSYNC_NODES_FILE", "nodes"))
+        fs::write(
+            machine.path("nodes"),
+            format!("{}\nREDSYNC_PREFIX={prefix}\n", server.url()),
+        )
+        .unwrap();
+        finish(
+            machine
+                .command(["lock", "-q", "--expiry", "1h", name])
+                .env("REDSYNC_NODES_FILE", "nodes"),
+        )
     };
 
-    let calls = [lock("${A}:", "a"), lock("${A}:", "b"), lock("${B}:", "c"), lock("'${B}:'", "d")];
+    let calls = [
+        lock("${A}:", "a"),
+        lock("${A}:", "b"),
+        lock("${B}:", "c"),
+        lock("'${B}:'", "d"),
+    ];
 
-    let warnings = calls.each_ref().map(|call| call.stderr.contains("nodes: line 2: a variable"));
+    let warnings = calls
+        .each_ref()
+        .map(|call| call.stderr.contains("nodes: line 2: a variable"));
     assert_eq!(warnings, [true, false, true, false], "{calls:?}");
     for key in ["${A}:a", "${A}:b", "${B}:c", "${B}:d"] {
         assert!(server.get(key).is_some(), "{key}: {calls:?}");
@@ -225,7 +340,10 @@ fn doctor_shows_a_suspect_line_and_keeps_its_exit_code() {
     let plain = with_file(server.url(), "$redsync doctor -q");
     let suspect = with_file(format!("; {}", server.url()), "$redsync doctor -q");
 
-    assert!(suspect.stdout.contains("nodes: line 1: a semicolon"), "{suspect}");
+    assert!(
+        suspect.stdout.contains("nodes: line 1: a semicolon"),
+        "{suspect}"
+    );
     assert_eq!(suspect.code, plain.code, "{suspect}");
 }
 
@@ -233,7 +351,11 @@ fn doctor_shows_a_suspect_line_and_keeps_its_exit_code() {
 fn a_signal_ends_the_wait_for_a_file_that_is_a_pipe() {
     let machine = Machine::new();
     let pipe = machine.fifo("nodes");
-    let running = Running::start(machine.command(["run", "job", "true"]).env("REDSYNC_NODES_FILE", "nodes"));
+    let running = Running::start(
+        machine
+            .command(["run", "job", "true"])
+            .env("REDSYNC_NODES_FILE", "nodes"),
+    );
     // This returns when redsync has opened the other end.
     let _writer = fs::OpenOptions::new().write(true).open(pipe).unwrap();
 

@@ -11,8 +11,12 @@ use redsync_testkit::{RedisServer, faketime_library, servers, wait_until};
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
     // For a longer run: REDSYNC_ONCE_SECONDS=120 REDSYNC_ONCE_EVERY=10.
-    let number = |name: &str, default: u64| env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seconds, every) = (number("REDSYNC_ONCE_SECONDS", 9), number("REDSYNC_ONCE_EVERY", 3));
+    let number =
+        |name: &str, default: u64| env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (seconds, every) = (
+        number("REDSYNC_ONCE_SECONDS", 9),
+        number("REDSYNC_ONCE_EVERY", 3),
+    );
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     // The job sees the time of this machine, without the preloaded library that changes it.
@@ -32,37 +36,65 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
         .into_iter()
         .map(|ahead| {
             let mut host = machine.shell(&script(ahead));
-            host.env("library", faketime_library()).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            host.env("library", faketime_library())
+                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             Running::start(&mut host)
         })
         .collect();
     for host in hosts {
         let outcome = host.outcome();
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stderr.as_str()),
+            (Some(0), ""),
+            "{outcome}"
+        );
     }
 
-    // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits (`calls`). A
-    // run counts from a moment within its span, so the bounds below allow for a slow machine.
+    // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits
+    // (`calls`). A run counts from a moment within its span, so the bounds below allow for a slow
+    // machine.
     let spans = |file: &str| -> Vec<Range<f64>> {
         let span = |(from, to): (&str, &str)| from.parse().unwrap()..to.parse().unwrap();
-        machine.read(file).lines().map(|line| span(line.split_once(' ').unwrap())).collect()
+        machine
+            .read(file)
+            .lines()
+            .map(|line| span(line.split_once(' ').unwrap()))
+            .collect()
     };
     let (runs, calls, period) = (spans("runs"), spans("calls"), every as f64);
     assert!(runs.len() >= 2, "{runs:?}");
     for pair in runs.windows(2) {
         let (last, next) = (&pair[0], &pair[1]);
-        // After a stall of the machine, the job counts as rarely called, and is due after two thirds of a
-        // period.
-        let is_called =
-            calls.iter().any(|call| call.start > next.end - period * 2.0 / 7.0 && call.end < next.start);
-        let least = if is_called { period * 0.98 } else { period * 2.0 / 3.0 };
-        assert!(next.end - last.start > least, "{next:?} follows too early: {runs:?}");
+        // After a stall of the machine, the job counts as rarely called, and is due after two
+        // thirds of a period.
+        let is_called = calls
+            .iter()
+            .any(|call| call.start > next.end - period * 2.0 / 7.0 && call.end < next.start);
+        let least = if is_called {
+            period * 0.98
+        } else {
+            period * 2.0 / 3.0
+        };
+        assert!(
+            next.end - last.start > least,
+            "{next:?} follows too early: {runs:?}"
+        );
     }
     for call in &calls {
         // The job is due one period after the end of the last call that ran it, at the latest.
-        let last = runs.iter().rfind(|run| run.end < call.end).expect("the first call runs the job");
-        let recorded = calls.iter().find(|call| call.start.total_cmp(&last.start).is_eq()).unwrap().end;
-        assert!(call.start < recorded + period, "{call:?} skipped a job that was due: {runs:?}");
+        let last = runs
+            .iter()
+            .rfind(|run| run.end < call.end)
+            .expect("the first call runs the job");
+        let recorded = calls
+            .iter()
+            .find(|call| call.start.total_cmp(&last.start).is_eq())
+            .unwrap()
+            .end;
+        assert!(
+            call.start < recorded + period,
+            "{call:?} skipped a job that was due: {runs:?}"
+        );
     }
 }
 
@@ -78,7 +110,17 @@ fn age(server: &RedisServer, hours: i64) {
 fn a_daily_command_runs_every_day_when_clocks_change() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let once = || machine.redsync(["once", "-q", "--every", "24h", "backup", "-c", "echo ran >> log"]);
+    let once = || {
+        machine.redsync([
+            "once",
+            "-q",
+            "--every",
+            "24h",
+            "backup",
+            "-c",
+            "echo ran >> log",
+        ])
+    };
     for hours_since in [0, 24, 23, 24, 25, 24] {
         age(&server, hours_since);
         assert_eq!(once().code, Some(0));
@@ -97,20 +139,41 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
         machine.redsync(words.split_whitespace())
     };
     let first = once("");
-    assert_eq!((first.code, first.stderr.as_str()), (Some(0), ""), "{first}");
+    assert_eq!(
+        (first.code, first.stderr.as_str()),
+        (Some(0), ""),
+        "{first}"
+    );
 
     let second = once("");
 
-    assert_eq!((second.code, second.stdout.as_str()), (Some(0), ""), "{second}");
-    assert!(second.stderr.starts_with("redsync: \"backup\" ran on web-1:311 "), "{second}");
+    assert_eq!(
+        (second.code, second.stdout.as_str()),
+        (Some(0), ""),
+        "{second}"
+    );
     assert!(
-        second.stderr.contains(" ago (") && second.stderr.contains("; it is due again in 23 h 59 min"),
+        second
+            .stderr
+            .starts_with("redsync: \"backup\" ran on web-1:311 "),
+        "{second}"
+    );
+    assert!(
+        second.stderr.contains(" ago (")
+            && second.stderr.contains("; it is due again in 23 h 59 min"),
         "{second}"
     );
     assert_eq!(second.stderr.lines().count(), 1, "{second}");
     let event: serde_json::Value = serde_json::from_str(&once("--json").stderr).unwrap();
-    assert_eq!((&event["warning"], &event["owner"]), (&"skipped".into(), &"web-1:311".into()), "{event}");
-    assert!((86_000_000..=86_400_000).contains(&event["due_in_ms"].as_u64().unwrap()), "{event}");
+    assert_eq!(
+        (&event["warning"], &event["owner"]),
+        (&"skipped".into(), &"web-1:311".into()),
+        "{event}"
+    );
+    assert!(
+        (86_000_000..=86_400_000).contains(&event["due_in_ms"].as_u64().unwrap()),
+        "{event}"
+    );
     assert_eq!(once("--quiet").stderr, "");
 }
 
@@ -119,18 +182,40 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let once = |options: &str| {
-        let words =
-            format!("once {options} --every 999d --expiry 500ms --timeout-factor 0.5 backup echo ran");
+        let words = format!(
+            "once {options} --every 999d --expiry 500ms --timeout-factor 0.5 backup echo ran"
+        );
         machine.redsync(words.split_whitespace())
     };
     let refused = once("");
-    assert_eq!((refused.code, refused.stdout.as_str()), (Some(69), ""), "{refused}");
-    assert!(refused.stderr.contains("pass --unknown run to run it now, or --unknown skip"), "{refused}");
+    assert_eq!(
+        (refused.code, refused.stdout.as_str()),
+        (Some(69), ""),
+        "{refused}"
+    );
+    assert!(
+        refused
+            .stderr
+            .contains("pass --unknown run to run it now, or --unknown skip"),
+        "{refused}"
+    );
     let skipped = once("--unknown skip --skipped 9");
-    assert_eq!((skipped.code, skipped.stdout.as_str()), (Some(9), ""), "{skipped}");
-    assert!(skipped.stderr.contains("the nodes may have forgotten that it has run"), "{skipped}");
+    assert_eq!(
+        (skipped.code, skipped.stdout.as_str()),
+        (Some(9), ""),
+        "{skipped}"
+    );
+    assert!(
+        skipped
+            .stderr
+            .contains("the nodes may have forgotten that it has run"),
+        "{skipped}"
+    );
     let guessed = once("-q --unknown run");
-    assert!(guessed.stdout == "ran\n" && guessed.stderr.contains("may have run already"), "{guessed}");
+    assert!(
+        guessed.stdout == "ran\n" && guessed.stderr.contains("may have run already"),
+        "{guessed}"
+    );
     let known = once("-q --unknown run");
     assert_eq!((known.stdout.as_str(), known.stderr.as_str()), ("", ""));
 }
@@ -153,13 +238,20 @@ fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let lease = machine.lock("--expiry 1h sync");
-    let patient = machine.start(["once", "--every", "1s", "--wait", "1h", "sync", "echo", "ran"]);
-    wait_until("the first caller waits", SOON, || server.waiting("sync") == 1);
+    let patient = machine.start([
+        "once", "--every", "1s", "--wait", "1h", "sync", "echo", "ran",
+    ]);
+    wait_until("the first caller waits", SOON, || {
+        server.waiting("sync") == 1
+    });
 
     let left = machine.redsync(["once", "--every", "1s", "sync", "echo", "ran"]);
 
     assert_eq!((left.code, left.stdout.as_str()), (Some(75), ""), "{left}");
-    assert!(left.stderr.contains("taken for a whole period of 1 s"), "{left}");
+    assert!(
+        left.stderr.contains("taken for a whole period of 1 s"),
+        "{left}"
+    );
     assert_eq!(machine.redsync(["unlock", lease.trim()]).code, Some(0));
     assert_eq!(patient.outcome().stdout, "ran\n");
 }
@@ -169,20 +261,44 @@ fn a_name_without_room_for_a_mark_is_refused_before_the_wait() {
     let (machine, name) = (Machine::new(), "n".repeat(1_010));
     machine.lock(&format!("--expiry 1h {name}"));
     let outcome = machine.redsync(["once", "--every", "1h", &name, "true"]);
-    assert!(outcome.code == Some(64) && outcome.stderr.contains("it has 1010 bytes"), "{outcome}");
+    assert!(
+        outcome.code == Some(64) && outcome.stderr.contains("it has 1010 bytes"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn status_says_when_a_job_last_ran() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        machine.redsync(["once", "--every", "24h", "--owner", "web-1:311", "report[1]", "true"]);
+        machine.redsync([
+            "once",
+            "--every",
+            "24h",
+            "--owner",
+            "web-1:311",
+            "report[1]",
+            "true",
+        ]);
 
         let status = machine.redsync(["status", "report[1]"]);
 
-        assert!(status.stdout.contains(" is free\n  the job last ran on web-1:311 "), "{status}");
-        assert!(status.stdout.contains("; it is due again in 23 h 5"), "{status}");
-        assert!(!machine.redsync(["status", "report*"]).stdout.contains("last ran"));
+        assert!(
+            status
+                .stdout
+                .contains(" is free\n  the job last ran on web-1:311 "),
+            "{status}"
+        );
+        assert!(
+            status.stdout.contains("; it is due again in 23 h 5"),
+            "{status}"
+        );
+        assert!(
+            !machine
+                .redsync(["status", "report*"])
+                .stdout
+                .contains("last ran")
+        );
     }
 }
 
@@ -199,15 +315,27 @@ fn once_skips_a_command_that_has_run_and_says_so_by_its_exit_code() {
         assert_eq!(once("", "echo again >> log").code, Some(0));
         assert_eq!(once("--skipped 9", "echo again >> log").code, Some(9));
         assert_eq!(machine.read("log"), "failed\ndone\n");
-        assert_eq!(machine.run_sh("-q --try report", "true").code, Some(0), "the lock is free");
+        assert_eq!(
+            machine.run_sh("-q --try report", "true").code,
+            Some(0),
+            "the lock is free"
+        );
     }
 }
 
 #[test]
 fn at_most_once_does_not_repeat_a_command_that_failed() {
     let machine = Machine::new();
-    let once =
-        ["once", "-q", "--every", "24000h", "--at-most-once", "mail", "-c", "echo sent >> log; exit 4"];
+    let once = [
+        "once",
+        "-q",
+        "--every",
+        "24000h",
+        "--at-most-once",
+        "mail",
+        "-c",
+        "echo sent >> log; exit 4",
+    ];
     assert_eq!(machine.redsync(once).code, Some(4));
     assert_eq!(machine.redsync(once).code, Some(0));
     assert_eq!(machine.read("log"), "sent\n");
@@ -217,11 +345,26 @@ fn at_most_once_does_not_repeat_a_command_that_failed() {
 fn an_operator_can_let_a_command_run_again() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let once = ["once", "--every", "24000h", "report", "-c", "echo ran >> log"];
+    let once = [
+        "once",
+        "--every",
+        "24000h",
+        "report",
+        "-c",
+        "echo ran >> log",
+    ];
     assert_eq!(machine.redsync(once).code, Some(0));
     let listed = machine.redsync(["ls", "report:done:*"]);
-    let mark = listed.stdout.split_whitespace().find(|word| word.starts_with("report:done:")).unwrap();
-    assert_eq!(machine.redsync(["unlock", "--force", "--yes", mark]).code, Some(0), "{listed}");
+    let mark = listed
+        .stdout
+        .split_whitespace()
+        .find(|word| word.starts_with("report:done:"))
+        .unwrap();
+    assert_eq!(
+        machine.redsync(["unlock", "--force", "--yes", mark]).code,
+        Some(0),
+        "{listed}"
+    );
     assert_eq!(machine.redsync(once).code, Some(0));
     assert_eq!(machine.read("log"), "ran\nran\n");
 }
@@ -231,14 +374,22 @@ fn once_needs_a_period_in_whole_seconds() {
     let machine = Machine::new();
     let outcome = machine.redsync(["once", "--every", "1500ms", "report", "true"]);
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("invalid period: 1.5s is not in whole seconds"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("invalid period: 1.5s is not in whole seconds"),
+        "{outcome}"
+    );
     assert_eq!(machine.redsync(["once", "report", "true"]).code, Some(64));
 }
 
 #[test]
 fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
     let outcome = Machine::new().redsync(["once", "--evry", "24h", "job", "true"]);
-    assert!(outcome.stderr.contains("'--every'") && outcome.stderr.contains("once --help"), "{outcome}");
+    assert!(
+        outcome.stderr.contains("'--every'") && outcome.stderr.contains("once --help"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -246,8 +397,15 @@ fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
     let servers = redsync_testkit::servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.redsync("once --every 2400h --wait 2400h job echo ran".split(' '));
-    assert_eq!((outcome.code, &*outcome.stdout), (Some(69), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, &*outcome.stdout),
+        (Some(69), ""),
+        "{outcome}"
+    );
     // A short doubt ends within the wait, or with its period. The run is a guess either way.
     let outcome = machine.redsync("once -q --every 9s --expiry 5s job echo ran".split(' '));
-    assert!(outcome.stdout == "ran\n" && outcome.stderr.contains("may have run already"), "{outcome}");
+    assert!(
+        outcome.stdout == "ran\n" && outcome.stderr.contains("may have run already"),
+        "{outcome}"
+    );
 }

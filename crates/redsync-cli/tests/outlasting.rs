@@ -1,4 +1,5 @@
-//! However redsync ends or stalls, no step of its command comes after the first step of the next holder.
+//! However redsync ends or stalls, no step of its command comes after the first step of the next
+//! holder.
 
 mod left_over;
 
@@ -8,7 +9,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments};
+use crate::support::{
+    Machine, Running, SOON, is_alive, is_stopped, kill_outright, locks_on, run_arguments,
+};
 use crate::terminal::Terminal;
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -31,14 +34,18 @@ const SHAPES: [(&str, &str); 8] = [
     ("run", "timeout 1h sh work; :"),
     ("run", "setsid sh work; :"),
     ("run", "sh slow; :"),
-    ("run", "trap 'exit 1' TERM INT HUP; setsid env --default-signal sh slow & wait"),
+    (
+        "run",
+        "trap 'exit 1' TERM INT HUP; setsid env --default-signal sh slow & wait",
+    ),
     ("once --every 1h", "timeout 1h sh slow; :"),
     ("lead --once", "setsid sh slow; :"),
 ];
 
-/// The subshell makes dash call fork(2). With vfork(2), Ctrl-Z may stop the child before it executes `sleep`.
-/// dash then waits for that child and never stops, with or without redsync.
-const WORK: &str = "echo $$ > worker; for step in $(seq 400); do echo first >> steps; (sleep 0.15); done";
+/// The subshell makes dash call fork(2). With vfork(2), Ctrl-Z may stop the child before it
+/// executes `sleep`. dash then waits for that child and never stops, with or without redsync.
+const WORK: &str =
+    "echo $$ > worker; for step in $(seq 400); do echo first >> steps; (sleep 0.15); done";
 
 /// Works for a further second after a signal.
 const SLOW: &str = "trap 'trap \"\" TERM INT HUP; for step in 1 2 3 4 5; do sleep 0.2; echo first >> steps; done; exit' \
@@ -85,8 +92,8 @@ fn no_work_is_left_after_a_loss() {
 }
 
 fn check_all(way: Way) {
-    // Each call runs 16 commands. All calls at once starve the watchdogs of a small machine for longer than a
-    // lock lasts, and the manual names that as a limit.
+    // Each call runs 16 commands. All calls at once starve the watchdogs of a small machine for
+    // longer than a lock lasts, and the manual names that as a limit.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let server = &RedisServer::start();
@@ -95,7 +102,12 @@ fn check_all(way: Way) {
             scope.spawn(move || check(server, &format!("job{number}"), way, shape));
             scope.spawn(move || {
                 let subcommand = format!("{} --signal-command-only", shape.0);
-                check(server, &format!("service{number}"), way, (&subcommand, shape.1));
+                check(
+                    server,
+                    &format!("service{number}"),
+                    way,
+                    (&subcommand, shape.1),
+                );
             });
         }
     });
@@ -103,8 +115,11 @@ fn check_all(way: Way) {
 
 fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str, &str)) {
     let machine = Machine::with_nodes([server]);
-    for (file, text) in [("job", &*format!("echo $PPID > redsync; {script}")), ("work", WORK), ("slow", SLOW)]
-    {
+    for (file, text) in [
+        ("job", &*format!("echo $PPID > redsync; {script}")),
+        ("work", WORK),
+        ("slow", SLOW),
+    ] {
         fs::write(machine.path(file), text).unwrap();
     }
     server.command(&["ACL", "SETUSER", name, "on", ">secret", "~*", "&*", "+@all"]);
@@ -113,19 +128,34 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
         "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 {name} -- sh job"
     );
     let (mut terminal, running) = match way {
-        Way::Key(_) => {
-            (Some(Terminal::start(&machine, &format!("set -m; trap : INT; {first}; read line"))), None)
-        }
+        Way::Key(_) => (
+            Some(Terminal::start(
+                &machine,
+                &format!("set -m; trap : INT; {first}; read line"),
+            )),
+            None,
+        ),
         Way::BackgroundRead => {
             machine.fifo("go");
-            let script = format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
+            let script =
+                format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
             (Some(Terminal::start(&machine, &script)), None)
         }
-        _ => (None, Some(Running::start(&mut machine.shell(&format!("exec env {first}"))))),
+        _ => (
+            None,
+            Some(Running::start(
+                &mut machine.shell(&format!("exec env {first}")),
+            )),
+        ),
     };
-    let (redsync, worker) = (machine.wait_for_file("redsync"), machine.wait_for_file("worker"));
+    let (redsync, worker) = (
+        machine.wait_for_file("redsync"),
+        machine.wait_for_file("worker"),
+    );
     let next = machine.start_sh(&format!("--wait 40s {name}"), "echo next >> steps; sleep 1");
-    wait_until("the command works", SOON, || machine.read("steps").lines().count() > 3);
+    wait_until("the command works", SOON, || {
+        machine.read("steps").lines().count() > 3
+    });
 
     match way {
         Way::Signal(signal) => send(&redsync, signal),
@@ -142,7 +172,9 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
     let said = running.as_ref().map(Running::stderr).unwrap_or_default();
     let case = format!("{way:?}, {subcommand}, {script}, which said {said:?}");
     assert_eq!(next.code, Some(0), "{case}: {next}");
-    wait_until(&format!("{case}: the worker is gone"), SOON, || !is_alive(&worker));
+    wait_until(&format!("{case}: the worker is gone"), SOON, || {
+        !is_alive(&worker)
+    });
     assert_eq!(machine.read("steps").lines().last(), Some("next"), "{case}");
 }
 
@@ -150,8 +182,8 @@ fn send(pid: &str, signal: Signal) {
     kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
 }
 
-/// A worker in another session that ends when the file `done` exists. It starts no children, so a stop shows
-/// at once.
+/// A worker in another session that ends when the file `done` exists. It starts no children, so a
+/// stop shows at once.
 const UNTIL_DONE: &str = "setsid sh -c 'echo $$ > worker; read line < done'";
 
 #[test]
@@ -159,7 +191,10 @@ fn the_lock_is_renewed_until_the_rest_of_a_signalled_command_has_ended() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let done = machine.fifo("done");
-    let running = machine.start_sh("--expiry 3s backup", &format!("(trap '' TERM; {UNTIL_DONE}); :"));
+    let running = machine.start_sh(
+        "--expiry 3s backup",
+        &format!("(trap '' TERM; {UNTIL_DONE}); :"),
+    );
     machine.wait_for_file("worker");
 
     running.signal(Signal::TERM);
@@ -192,8 +227,7 @@ fn a_hang_up_ends_neither_redsync_nor_its_command_under_nohup() {
 #[test]
 fn sigterm_reaches_an_orphan_that_has_left_the_group_and_the_environment() {
     let machine = Machine::new();
-    let script =
-        "(setsid env -i sh -c 'echo $$ > worker; exec sleep 60' & sleep 3); echo > orphaned; sleep 60";
+    let script = "(setsid env -i sh -c 'echo $$ > worker; exec sleep 60' & sleep 3); echo > orphaned; sleep 60";
     let running = machine.start_sh("-q job", script);
     let worker = machine.wait_for_file("worker");
     machine.wait_for_file("orphaned");
@@ -205,7 +239,10 @@ fn sigterm_reaches_an_orphan_that_has_left_the_group_and_the_environment() {
 }
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: reads the environment of sh")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: reads the environment of sh"
+)]
 fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
     let machine = Machine::new();
     machine.fifo("done");
@@ -217,7 +254,10 @@ fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
 
     running.signal(Signal::CONT);
     let outcome = running.outcome();
-    assert!(!outcome.stderr.contains("as far as this system shows"), "{outcome}");
+    assert!(
+        !outcome.stderr.contains("as far as this system shows"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -227,10 +267,18 @@ fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
 
     let machine = Machine::new();
     let done = machine.fifo("done");
-    let command = Running::start(machine.shell(&format!("{UNTIL_DONE}; exit 3")).process_group(0));
+    let command = Running::start(
+        machine
+            .shell(&format!("{UNTIL_DONE}; exit 3"))
+            .process_group(0),
+    );
     let processes = [command.pid().to_string(), machine.wait_for_file("worker")];
     let mut watchdog = Command::new(env!("CARGO_BIN_EXE_redsync"));
-    let mut watchdog = watchdog.args(["__watch", "0", "3600000"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut watchdog = watchdog
+        .args(["__watch", "0", "3600000"])
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut pipe = watchdog.stdin.take().unwrap();
     pipe.write_all(&[0; 40]).unwrap();
     let mut write = |word: u64| pipe.write_all(&word.to_le_bytes()).unwrap();
@@ -240,9 +288,13 @@ fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
 
     for later in [never, dismissed] {
         write(redsync::clock::Clock::now(&redsync::clock::SystemClock).as_nanos());
-        wait_until("both are stopped", SOON, || processes.iter().all(|pid| is_stopped(pid)));
+        wait_until("both are stopped", SOON, || {
+            processes.iter().all(|pid| is_stopped(pid))
+        });
         write(later);
-        wait_until("both go on", SOON, || !processes.iter().any(|pid| is_stopped(pid)));
+        wait_until("both go on", SOON, || {
+            !processes.iter().any(|pid| is_stopped(pid))
+        });
     }
 
     fs::write(done, "done\n").unwrap();
@@ -254,7 +306,10 @@ fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
 fn the_watchdog_kills_the_command_of_a_redsync_that_stays_stopped() {
     let machine = Machine::new();
     machine.fifo("done");
-    let running = machine.start_sh("--expiry 2s backup", &format!("kill -STOP $PPID; {UNTIL_DONE}; :"));
+    let running = machine.start_sh(
+        "--expiry 2s backup",
+        &format!("kill -STOP $PPID; {UNTIL_DONE}; :"),
+    );
     let worker = machine.wait_for_file("worker");
 
     wait_until("the worker is gone", SOON, || !is_alive(&worker));
@@ -262,28 +317,44 @@ fn the_watchdog_kills_the_command_of_a_redsync_that_stays_stopped() {
     running.signal(Signal::CONT);
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(outcome.stderr.contains("was lost, so redsync ended the command"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("was lost, so redsync ended the command"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn a_short_stop_of_redsync_does_not_disturb_the_command() {
     let machine = Machine::new();
     let script = "kill -STOP $PPID; sleep 0.5; kill -CONT $PPID; exit 3";
-    let outcome =
-        Running::start(machine.command(run_arguments("-q backup", script)).process_group(0)).outcome();
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(3), ""), "{outcome}");
+    let outcome = Running::start(
+        machine
+            .command(run_arguments("-q backup", script))
+            .process_group(0),
+    )
+    .outcome();
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(3), ""),
+        "{outcome}"
+    );
 }
 
-/// Starts a command with a child, and a clean-up that begins with `start` and records whether it finished.
-/// Returns the child's pid, too.
+/// Starts a command with a child, and a clean-up that begins with `start` and records whether it
+/// finished. Returns the child's pid, too.
 fn start_with_clean_up(machine: &Machine, start: &str) -> (Running, String) {
-    // The handler disarms itself. Linux may send the parent-death signal twice, and a second clean-up would
-    // hide the end of the first.
+    // The handler disarms itself. Linux may send the parent-death signal twice, and a second
+    // clean-up would hide the end of the first.
     let script = format!(
         "trap 'trap : TERM; {start} sh -c \"sleep 0.3 && echo done > result\"; echo > ended; exit' TERM; \
          sleep 60 & sleep 0.3; echo $! > up; wait"
     );
-    (machine.start_sh("backup", &script), machine.wait_for_file("up"))
+    (
+        machine.start_sh("backup", &script),
+        machine.wait_for_file("up"),
+    )
 }
 
 /// Waits for the end of the handler. True if its clean-up ran to the end.
@@ -316,14 +387,20 @@ fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
         kill_outright(running);
         wait_until("the watchdog ends the child", SOON, || !is_alive(&child));
         let (took, is_done) = (began.elapsed(), has_cleaned_up(&machine));
-        assert!(is_done || took > ON_TIME, "{start}: the clean-up was ended, and the watchdog took {took:?}");
+        assert!(
+            is_done || took > ON_TIME,
+            "{start}: the clean-up was ended, and the watchdog took {took:?}"
+        );
         is_done
     };
     for start in ["", "setsid -w"] {
-        // A round proves nothing if the watchdog is late, or scans before the clean-up has started. So all of
-        // several must pass.
+        // A round proves nothing if the watchdog is late, or scans before the clean-up has started.
+        // So all of several must pass.
         let spared = [start; 4].map(is_spared);
-        assert!(spared.contains(&true), "{start}: the watchdog was late in each round");
+        assert!(
+            spared.contains(&true),
+            "{start}: the watchdog was late in each round"
+        );
     }
 }
 
@@ -338,8 +415,15 @@ fn the_interrupt_key_ends_a_candidate_without_a_promise_to_campaign() {
         let mut terminal = Terminal::start(&machine, &script);
         terminal.wait_for("ready");
         terminal.press("\u{3}");
-        assert_eq!(terminal.exit_code(), Some(if trap.is_empty() { 130 } else { 1 }));
-        assert!(!terminal.screen().contains("campaigns again"), "{}", terminal.screen());
+        assert_eq!(
+            terminal.exit_code(),
+            Some(if trap.is_empty() { 130 } else { 1 })
+        );
+        assert!(
+            !terminal.screen().contains("campaigns again"),
+            "{}",
+            terminal.screen()
+        );
     }
 }
 
@@ -371,14 +455,18 @@ fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
 fn a_worker_keeps_the_lock_whichever_signal_ends_its_script() {
     for signal in ["PIPE", "USR1", "ALRM"] {
         let machine = Machine::new();
-        let outcome = machine.run_sh("-q job", &format!("(sleep 0.5; echo done > work) & kill -{signal} $$"));
+        let outcome = machine.run_sh(
+            "-q job",
+            &format!("(sleep 0.5; echo done > work) & kill -{signal} $$"),
+        );
         assert_eq!(machine.read("work"), "done\n", "{signal}: {outcome}");
     }
 }
 
 #[test]
 fn a_script_that_ends_its_own_group_leaves_no_daemon_with_the_lock() {
-    let script = "setsid sh -c 'echo > up; exec sleep 60' & until [ -s up ]; do sleep 0.02; done; kill 0";
+    let script =
+        "setsid sh -c 'echo > up; exec sleep 60' & until [ -s up ]; do sleep 0.02; done; kill 0";
     let outcome = Machine::new().run_sh("-q job", script);
     assert!(outcome.net < SOON, "{outcome}");
 }
@@ -387,15 +475,32 @@ fn a_script_that_ends_its_own_group_leaves_no_daemon_with_the_lock() {
 #[test]
 fn the_command_of_an_inner_redsync_gets_one_sigterm() {
     let machine = Machine::new();
-    let script = "trap 'echo term >> log' TERM; echo > up; sleep 60 & wait; sleep 1 && echo cleaned >> log";
+    let script =
+        "trap 'echo term >> log' TERM; echo > up; sleep 60 & wait; sleep 1 && echo cleaned >> log";
     let script = &format!("echo $PPID > inner; {script}");
-    let inner = [env!("CARGO_BIN_EXE_redsync"), "run", "-q", "inner", "--", "sh", "-c", script];
+    let inner = [
+        env!("CARGO_BIN_EXE_redsync"),
+        "run",
+        "-q",
+        "inner",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let running = machine.start(["run", "-q", "outer", "--"].into_iter().chain(inner));
     machine.wait_for_file("up");
     // So its signal comes clearly after one that the outer redsync would send.
     let inner = machine.wait_for_file("inner");
-    let signal =
-        |name: &str| assert!(machine.shell(&format!("kill -{name} {inner}")).status().unwrap().success());
+    let signal = |name: &str| {
+        assert!(
+            machine
+                .shell(&format!("kill -{name} {inner}"))
+                .status()
+                .unwrap()
+                .success()
+        )
+    };
     signal("STOP");
     running.signal(Signal::TERM);
     // No event marks that a signal has not come.
@@ -403,7 +508,11 @@ fn the_command_of_an_inner_redsync_gets_one_sigterm() {
     let early = machine.read("log");
     signal("CONT");
     let outcome = running.outcome();
-    assert_eq!((&*early, &*machine.read("log")), ("", "term\ncleaned\n"), "{outcome}");
+    assert_eq!(
+        (&*early, &*machine.read("log")),
+        ("", "term\ncleaned\n"),
+        "{outcome}"
+    );
 }
 
 #[test]

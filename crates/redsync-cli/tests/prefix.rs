@@ -11,15 +11,22 @@ fn a_lease_is_listed_extended_and_released_under_its_prefix() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let lease = machine.lock("--prefix p: --expiry 1m job");
-    let with = |prefix, words: &[&str]| finish(machine.command(words).env("REDSYNC_PREFIX", prefix));
+    let with =
+        |prefix, words: &[&str]| finish(machine.command(words).env("REDSYNC_PREFIX", prefix));
 
     assert!(server.get("p:job").is_some());
     assert!(with("p:", &["ls"]).stdout.starts_with("job "));
     assert_eq!(with("q:", &["ls"]).stdout, "");
     let wrong = with("q:", &["unlock", &lease]);
-    assert!(wrong.code != Some(0) && wrong.stderr.contains("with the prefix \"q:\""), "{wrong}");
+    assert!(
+        wrong.code != Some(0) && wrong.stderr.contains("with the prefix \"q:\""),
+        "{wrong}"
+    );
     assert_eq!(with("p:", &["extend", &lease]).code, Some(0));
-    assert_eq!(with("q:", &["unlock", "--prefix", "p:", &lease]).code, Some(0));
+    assert_eq!(
+        with("q:", &["unlock", "--prefix", "p:", &lease]).code,
+        Some(0)
+    );
     assert_eq!(server.get("p:job"), None);
 }
 
@@ -28,7 +35,9 @@ fn a_nested_command_inherits_the_innermost_prefix() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
 
-    let inner = format!("{REDSYNC} run --prefix q: b -- {REDSYNC} lock --expiry 1m c; {REDSYNC} run a true");
+    let inner = format!(
+        "{REDSYNC} run --prefix q: b -- {REDSYNC} lock --expiry 1m c; {REDSYNC} run a true"
+    );
     let outcome = machine.run_sh("--prefix p: a", &inner);
 
     assert!(server.get("q:c").is_some(), "{outcome}");
@@ -43,7 +52,12 @@ fn a_waiter_behind_other_data_says_so() {
     let outcome = Machine::with_nodes([&server]).run_sh("-q --prefix p: --wait 3s orders", "true");
 
     assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(outcome.stderr.contains("the key \"p:orders\" seems to be no lock"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("the key \"p:orders\" seems to be no lock"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -54,9 +68,13 @@ fn a_try_on_other_data_says_so_and_does_not_show_it() {
     let outcome = Machine::with_nodes([&server]).run_sh("--json --try orders", "true");
 
     assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(outcome.stderr.contains(r#""warning":"no_lock""#), "{outcome}");
+    assert!(
+        outcome.stderr.contains(r#""warning":"no_lock""#),
+        "{outcome}"
+    );
     assert!(!outcome.stderr.contains("secret"), "{outcome}");
-    let error: serde_json::Value = serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
+    let error: serde_json::Value =
+        serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
     assert_eq!(error["nodes"][0]["error"], "taken", "{outcome}");
 }
 
@@ -67,7 +85,10 @@ fn quiet_warns_of_other_data_once_and_again_when_it_changes() {
 
     let warnings = ["one", "one", "two"].map(|value| {
         server.command(&["SET", "orders", value]);
-        machine.run_sh("-q --try orders", "true").stderr.contains("seems to be no lock")
+        machine
+            .run_sh("-q --try orders", "true")
+            .stderr
+            .contains("seems to be no lock")
     });
 
     assert_eq!(warnings, [true, false, true]);
@@ -80,6 +101,11 @@ fn a_try_without_a_fence_notices_a_key_that_never_expires() {
 
     let outcome = Machine::with_nodes([&server]).run_sh("--no-fence --try orders", "true");
 
-    assert!(outcome.stderr.contains("the key \"orders\" seems to be no lock"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("the key \"orders\" seems to be no lock"),
+        "{outcome}"
+    );
     assert!(!outcome.stderr.contains("secret"), "{outcome}");
 }

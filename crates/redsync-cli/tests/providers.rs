@@ -20,11 +20,16 @@ fn each_provider_serves_all_commands_or_both_doctor_and_run_refuse_it() {
 #[ignore = "needs Kvrocks and twemproxy: scripts/real-servers"]
 fn real_servers_serve_the_commands_as_their_imitations_do() {
     let (kvrocks, twemproxy) = (Kvrocks::start(), Twemproxy::start());
-    for (provider, url) in [(Provider::Kvrocks, kvrocks.url()), (Provider::Twemproxy, twemproxy.url())] {
+    for (provider, url) in [
+        (Provider::Kvrocks, kvrocks.url()),
+        (Provider::Twemproxy, twemproxy.url()),
+    ] {
         println!("on {provider:?}");
         let machine = Machine::with_urls(&url);
         let waiting =
-            |name: &str| match object(&machine.redsync(["status", "--json", name]))["waiting"].as_u64() {
+            |name: &str| match object(&machine.redsync(["status", "--json", name]))["waiting"]
+                .as_u64()
+            {
                 Some(waiting) => waiting as usize,
                 None => panic!("status shows no waiters"),
             };
@@ -37,9 +42,15 @@ type Waiting<'a> = &'a dyn Fn(&str) -> usize;
 
 fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
     let machine = Machine::with_urls(url).with_restart_guard();
-    let (run, doctor) =
-        (machine.run_sh("--expiry 1m --try first", "true"), machine.redsync(["doctor", "--json"]));
-    assert_eq!(object(&doctor)["can_lock"], run.code == Some(0), "doctor: {doctor}\nrun: {run}");
+    let (run, doctor) = (
+        machine.run_sh("--expiry 1m --try first", "true"),
+        machine.redsync(["doctor", "--json"]),
+    );
+    assert_eq!(
+        object(&doctor)["can_lock"],
+        run.code == Some(0),
+        "doctor: {doctor}\nrun: {run}"
+    );
     if provider == Provider::Garnet {
         return refuses_at_once_for_lack_of_scripts(&machine);
     }
@@ -56,9 +67,18 @@ fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
 }
 
 fn refuses_at_once_for_lack_of_scripts(machine: &Machine) {
-    let (run, doctor) = (machine.run_sh("--wait 1m job", "true"), machine.redsync(["doctor"]));
-    assert!(run.code != Some(0) && run.stderr.contains("--lua-transaction-mode") && run.net < SOON, "{run}");
-    assert!(doctor.code != Some(0) && doctor.stdout.contains("runs no scripts"), "{doctor}");
+    let (run, doctor) = (
+        machine.run_sh("--wait 1m job", "true"),
+        machine.redsync(["doctor"]),
+    );
+    assert!(
+        run.code != Some(0) && run.stderr.contains("--lua-transaction-mode") && run.net < SOON,
+        "{run}"
+    );
+    assert!(
+        doctor.code != Some(0) && doctor.stdout.contains("runs no scripts"),
+        "{doctor}"
+    );
 }
 
 fn shows_the_holder(machine: &Machine, provider: Provider) {
@@ -70,7 +90,11 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
         (&"held".into(), &"ann".into()),
         "{status}"
     );
-    assert_eq!(object(&status)["fence"], fence(machine, "holder"), "{status}");
+    assert_eq!(
+        object(&status)["fence"],
+        fence(machine, "holder"),
+        "{status}"
+    );
 
     let ls = machine.redsync(["ls"]);
     if provider == Provider::Twemproxy {
@@ -78,7 +102,10 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
         assert_eq!((ls.code, ls.stdout.as_str()), (Some(69), ""), "{ls}");
         assert!(ls.stderr.contains("SCAN"), "{ls}");
     } else {
-        let is_listed = ls.stdout.lines().any(|line| line.starts_with("job ") && line.contains("ann"));
+        let is_listed = ls
+            .stdout
+            .lines()
+            .any(|line| line.starts_with("job ") && line.contains("ann"));
         assert!(ls.code == Some(0) && is_listed, "{ls}");
     }
 }
@@ -88,7 +115,11 @@ fn hands_over_with_a_larger_fence(machine: &Machine, waiting: Waiting<'_>, holde
     let released = Stopwatch::start();
     release(machine, "holder", holder);
     assert!(fence(machine, "waiter") > fence(machine, "holder"));
-    assert!(released.net() < PROMPTLY, "the hand-over took {:?}", released.elapsed());
+    assert!(
+        released.net() < PROMPTLY,
+        "the hand-over took {:?}",
+        released.elapsed()
+    );
     release(machine, "waiter", waiter);
 }
 
@@ -127,8 +158,8 @@ fn runs_a_job_once(machine: &Machine) {
 
 /// Starts a client that writes its fence to the file `who`, and holds the lock until [`release`].
 ///
-/// As a waiter, it renews its place only after the test's deadline. So only a notice or polling gets it the
-/// lock in time.
+/// As a waiter, it renews its place only after the test's deadline. So only a notice or polling
+/// gets it the lock in time.
 fn start(machine: &Machine, who: &str, options: &str) -> Running {
     machine.fifo(&format!("{who}.end"));
     machine.start_sh(
@@ -140,15 +171,22 @@ fn start(machine: &Machine, who: &str, options: &str) -> Running {
 #[track_caller]
 fn hold(machine: &Machine, who: &str, options: &str) -> Running {
     let mut client = start(machine, who, options);
-    wait_until(&format!("{who} holds"), SOON, || !machine.read(who).is_empty() || !client.is_running());
+    wait_until(&format!("{who} holds"), SOON, || {
+        !machine.read(who).is_empty() || !client.is_running()
+    });
     assert!(client.is_running(), "{}", client.outcome());
     client
 }
 
 #[track_caller]
 fn queue(machine: &Machine, waiting: Waiting<'_>, who: &str, options: &str) -> Running {
-    let (mut client, name) = (start(machine, who, options), options.rsplit(' ').next().unwrap());
-    wait_until(&format!("{who} waits"), SOON, || waiting(name) == 1 || !client.is_running());
+    let (mut client, name) = (
+        start(machine, who, options),
+        options.rsplit(' ').next().unwrap(),
+    );
+    wait_until(&format!("{who} waits"), SOON, || {
+        waiting(name) == 1 || !client.is_running()
+    });
     assert!(client.is_running(), "{}", client.outcome());
     assert_eq!(machine.read(who), "", "two holders");
     client
@@ -157,7 +195,11 @@ fn queue(machine: &Machine, waiting: Waiting<'_>, who: &str, options: &str) -> R
 #[track_caller]
 fn release(machine: &Machine, who: &str, client: Running) {
     // Opened for reading too, so that this does not block if the client has ended.
-    let mut pipe = File::options().read(true).write(true).open(machine.path(&format!("{who}.end"))).unwrap();
+    let mut pipe = File::options()
+        .read(true)
+        .write(true)
+        .open(machine.path(&format!("{who}.end")))
+        .unwrap();
     pipe.write_all(b"end\n").unwrap();
     succeeded(client.outcome());
 }

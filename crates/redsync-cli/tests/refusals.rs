@@ -1,5 +1,5 @@
-//! Errors that waiting cannot cure: redsync exits at once, with advice and its own exit code, even if it may
-//! wait.
+//! Errors that waiting cannot cure: redsync exits at once, with advice and its own exit code, even
+//! if it may wait.
 
 use std::fs;
 use std::io::Write;
@@ -13,8 +13,8 @@ use serde_json::Value;
 /// Far less than the expiry (1 min) and the wait (1 h) of these calls.
 const AT_ONCE: Duration = Duration::from_secs(10);
 
-/// Takes the lock with `run`, `lock` and `--try`. All must exit at once with this code. Returns the error of
-/// `run`.
+/// Takes the lock with `run`, `lock` and `--try`. All must exit at once with this code. Returns the
+/// error of `run`.
 #[track_caller]
 fn refused(machine: &Machine, code: i32) -> String {
     let options = "--wait 1h --expiry 60s job";
@@ -22,10 +22,17 @@ fn refused(machine: &Machine, code: i32) -> String {
     let locked = machine.redsync(["lock"].into_iter().chain(options.split(' ')));
     let tried = machine.run_sh("--try --expiry 60s job", "echo in");
     for outcome in [&ran, &locked, &tried] {
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(code), ""), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(code), ""),
+            "{outcome}"
+        );
         assert!(outcome.net < AT_ONCE, "{outcome}");
         assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-        assert!(!outcome.said().trim_end().contains(char::is_control), "{outcome}");
+        assert!(
+            !outcome.said().trim_end().contains(char::is_control),
+            "{outcome}"
+        );
     }
     ran.said()
 }
@@ -47,15 +54,28 @@ fn a_wrong_password_exits_with_77_at_once() {
             server.address()
         )
     );
-    for command in
-        [&["status", "job"][..], &["unlock", "job 0123456789abcdef0123456789abcdef01234567@x:1 60000"]]
-    {
+    for command in [
+        &["status", "job"][..],
+        &[
+            "unlock",
+            "job 0123456789abcdef0123456789abcdef01234567@x:1 60000",
+        ],
+    ] {
         let outcome = machine.redsync(command);
         assert!(matches!(outcome.code, Some(77 | 64)), "{outcome}");
     }
-    for (machine, code) in [(&machine, 77), (&Machine::with_urls("sqlite:///no/such/directory/locks.db"), 73)]
-    {
-        for command in [&["status", "job"][..], &["ls"], &["unlock", "--force", "--yes", "job"]] {
+    for (machine, code) in [
+        (&machine, 77),
+        (
+            &Machine::with_urls("sqlite:///no/such/directory/locks.db"),
+            73,
+        ),
+    ] {
+        for command in [
+            &["status", "job"][..],
+            &["ls"],
+            &["unlock", "--force", "--yes", "job"],
+        ] {
             let outcome = machine.redsync(command);
             assert_eq!(outcome.code, Some(code), "{command:?}: {outcome}");
         }
@@ -64,23 +84,32 @@ fn a_wrong_password_exits_with_77_at_once() {
 
 #[test]
 fn run_exits_with_77_only_if_a_majority_refuses_the_password() {
-    let servers: Vec<RedisServer> =
-        (0..3).map(|_| RedisServer::builder().password("right").start()).collect();
+    let servers: Vec<RedisServer> = (0..3)
+        .map(|_| RedisServer::builder().password("right").start())
+        .collect();
     let urls = |wrong: usize| {
         let login = |at| if at < wrong { ":wrong" } else { ":right" };
-        let urls: Vec<String> =
-            servers.iter().enumerate().map(|(at, server)| url(server, login(at))).collect();
+        let urls: Vec<String> = servers
+            .iter()
+            .enumerate()
+            .map(|(at, server)| url(server, login(at)))
+            .collect();
         Machine::with_urls(&urls.join(","))
     };
     let said = refused(&urls(2), 77);
-    assert!(said.contains("2 of 3 nodes failed, 2 must answer"), "{said}");
+    assert!(
+        said.contains("2 of 3 nodes failed, 2 must answer"),
+        "{said}"
+    );
     let outcome = urls(1).run_sh("--try job", "exit 4");
     assert_eq!(outcome.code, Some(4), "{outcome}");
 }
 
 #[test]
 fn run_names_a_missing_permission_and_takes_no_lease() {
-    let server = RedisServer::builder().user("ann", "secret", "~job* &* +@all -del").start();
+    let server = RedisServer::builder()
+        .user("ann", "secret", "~job* &* +@all -del")
+        .start();
     let machine = Machine::with_urls(&url(&server, "ann:secret"));
     assert_eq!(
         refused(&machine, 77),
@@ -93,7 +122,11 @@ fn run_names_a_missing_permission_and_takes_no_lease() {
     assert_eq!(server.keys(), [""; 0]);
     server.command(&["ACL", "SETUSER", "ann", "+del", "~{job}:redsync:*"]);
     let outcome = machine.run_sh("--try job", "exit 4");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(4), ""), "what was named is enough: {outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(4), ""),
+        "what was named is enough: {outcome}"
+    );
 }
 
 #[test]
@@ -101,16 +134,30 @@ fn a_url_to_another_kind_of_server_exits_with_78() {
     let server = RedisServer::builder().tls().start();
     let web = server_that_sends("HTTP/1.1 400 Bad Request\r\n\r\n");
     let odd = server_that_sends("220 \u{1b}[31mmail\u{7} ESMTP\r\n");
-    let plain_as_tls = server.tls_url().replace(&server.tls_port().to_string(), &server.port().to_string());
+    let plain_as_tls = server
+        .tls_url()
+        .replace(&server.tls_port().to_string(), &server.port().to_string());
     for (urls, expected) in [
-        (format!("{}/99", server.url()), "the server has no database with the number in the URL"),
+        (
+            format!("{}/99", server.url()),
+            "the server has no database with the number in the URL",
+        ),
         (
             format!("redis://127.0.0.1:{web}"),
             "a web server answers there, not a Redis; name the host and port",
         ),
-        (format!("redis://127.0.0.1:{odd}"), r#"it said "220 \u{1b}[31mmail\u{7} ESMTP""#),
-        (format!("redis://127.0.0.1:{}", server.tls_port()), "the server speaks TLS: write rediss://"),
-        (plain_as_tls, "the server does not speak TLS: write redis://"),
+        (
+            format!("redis://127.0.0.1:{odd}"),
+            r#"it said "220 \u{1b}[31mmail\u{7} ESMTP""#,
+        ),
+        (
+            format!("redis://127.0.0.1:{}", server.tls_port()),
+            "the server speaks TLS: write rediss://",
+        ),
+        (
+            plain_as_tls,
+            "the server does not speak TLS: write redis://",
+        ),
     ] {
         let said = refused(&Machine::with_urls(&urls), 78);
         assert!(said.contains(expected), "{said}");
@@ -137,7 +184,11 @@ fn server_that_sends(words: &'static str) -> u16 {
 #[test]
 fn an_unusable_store_exits_with_73_at_once() {
     let machine = Machine::new();
-    fs::write(machine.path("junk.db"), "this is no database, but a text of some length".repeat(100)).unwrap();
+    fs::write(
+        machine.path("junk.db"),
+        "this is no database, but a text of some length".repeat(100),
+    )
+    .unwrap();
     let path = |name: &str| format!("sqlite://{}", machine.path(name).display());
     for (url, expected) in [
         (path("missing/locks.db"), "there is no directory "),
@@ -150,7 +201,9 @@ fn an_unusable_store_exits_with_73_at_once() {
     fs::write(machine.path("file"), "").unwrap();
     let mut command = machine.command(["run", "job", "--", "true"]);
     let outcome = crate::support::finish(
-        command.env("XDG_STATE_HOME", machine.path("file")).env_remove("REDSYNC_NODES"),
+        command
+            .env("XDG_STATE_HOME", machine.path("file"))
+            .env_remove("REDSYNC_NODES"),
     );
     assert_eq!(outcome.code, Some(73), "{outcome}");
     assert!(outcome.stderr.contains("cannot create "), "{outcome}");
@@ -170,20 +223,31 @@ fn json_errors_name_the_remedy() {
     servers.push(RedisServer::builder().password("right").start());
     servers.push(RedisServer::builder().password("right").start());
     let machine = Machine::with_nodes([&servers[0]]);
-    let urls = [servers[0].url(), url(&servers[1], ":wrong"), url(&servers[2], ":wrong")].join(",");
+    let urls = [
+        servers[0].url(),
+        url(&servers[1], ":wrong"),
+        url(&servers[2], ":wrong"),
+    ]
+    .join(",");
     let mut command = machine.command(["run", "--json", "--expiry", "60s", "job", "--", "true"]);
     let outcome: Outcome = crate::support::finish(command.env("REDSYNC_NODES", urls));
     assert_eq!(outcome.code, Some(77), "{outcome}");
     let said: Value = serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
-    assert_eq!((&said["error"], &said["remedy"]), (&"no_quorum".into(), &"access".into()), "{outcome}");
+    assert_eq!(
+        (&said["error"], &said["remedy"]),
+        (&"no_quorum".into(), &"access".into()),
+        "{outcome}"
+    );
     assert_eq!(said["nodes"][0]["remedy"], "access", "{outcome}");
 }
 
 #[test]
 fn run_refuses_a_url_with_a_hash_and_hides_its_password() {
-    for url in
-        ["redis://ann:12#hunter2@db.example", "redis+unix:///run/a#hunter2", "rediss://db.example/#hunter2"]
-    {
+    for url in [
+        "redis://ann:12#hunter2@db.example",
+        "redis+unix:///run/a#hunter2",
+        "rediss://db.example/#hunter2",
+    ] {
         let outcome = Machine::with_urls(url).run_sh("--try job", "true");
         assert_eq!(outcome.code, Some(64), "{outcome}");
         let scheme = url.split("://").next().unwrap();
@@ -208,9 +272,16 @@ fn redsync_escapes_and_shortens_foreign_values() {
     for outcome in [&status, &refusal] {
         let said = outcome.stdout.clone() + &outcome.stderr;
         let is_control = |letter: char| letter.is_control() && letter != '\n';
-        assert!(!said.contains(is_control) && said.len() < 2_000, "{}", &said[..said.len().min(3_000)]);
+        assert!(
+            !said.contains(is_control) && said.len() < 2_000,
+            "{}",
+            &said[..said.len().min(3_000)]
+        );
     }
-    assert!(status.stdout.contains(r"\u{1b}[31mred\u{7}\nsecondyyy"), "{status}");
+    assert!(
+        status.stdout.contains(r"\u{1b}[31mred\u{7}\nsecondyyy"),
+        "{status}"
+    );
     assert!(
         refusal.stderr.contains("seems to be no lock") && !refusal.stderr.contains("31mred"),
         "{refusal}"
@@ -222,8 +293,15 @@ fn text_of_another_kind_gets_a_hint() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let two = machine.redsync(["status", "--node", "redis://a:19303,redis://b:19302", "job"]);
     assert_eq!(two.code, Some(64), "{two}");
-    assert!(two.said().contains("it holds more than one URL; name each node by itself"), "{two}");
+    assert!(
+        two.said()
+            .contains("it holds more than one URL; name each node by itself"),
+        "{two}"
+    );
     let name = machine.redsync(["unlock", "job"]);
     assert_eq!(name.code, Some(64), "{name}");
-    assert!(name.said().contains("write `redsync unlock --force NAME`"), "{name}");
+    assert!(
+        name.said().contains("write `redsync unlock --force NAME`"),
+        "{name}"
+    );
 }

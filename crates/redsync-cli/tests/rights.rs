@@ -1,5 +1,5 @@
-//! `redsync run` as an ordinary user, with a command that becomes another user. redsync reports the processes
-//! that it may not signal.
+//! `redsync run` as an ordinary user, with a command that becomes another user. redsync reports the
+//! processes that it may not signal.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -16,22 +16,32 @@ struct Shared(Machine);
 impl Shared {
     #[track_caller]
     fn new(server: &RedisServer) -> Self {
-        assert!(geteuid().is_root(), "these tests make a setuid program: run them as root, as CI does");
+        assert!(
+            geteuid().is_root(),
+            "these tests make a setuid program: run them as root, as CI does"
+        );
         let machine = Machine::with_nodes([server]);
         fs::set_permissions(machine.path("."), Permissions::from_mode(0o777)).unwrap();
         machine.install(env!("CARGO_BIN_EXE_redsync"), "redsync", "755");
         machine.install("/usr/bin/setpriv", "setpriv", "4755");
         let shared = Self(machine);
-        let user = crate::support::finish(&mut shared.0.shell(&format!("exec {USER} {ROOT} id -ru")));
-        assert_eq!(user.stdout, "0\n", "is the directory for temporary files mounted `nosuid`? {user}");
+        let user =
+            crate::support::finish(&mut shared.0.shell(&format!("exec {USER} {ROOT} id -ru")));
+        assert_eq!(
+            user.stdout, "0\n",
+            "is the directory for temporary files mounted `nosuid`? {user}"
+        );
         shared
     }
 
-    /// Expands a script: `run` becomes redsync as an ordinary user, `root` starts a program as root.
+    /// Expands a script: `run` becomes redsync as an ordinary user, `root` starts a program as
+    /// root.
     fn script(script: &str) -> String {
         // By default, a short expiry leaves a node too little time on a busy machine.
         let script = script.replace("--expiry 1s", "--expiry 1s --timeout-factor 0.25");
-        script.replace("root ", &format!("{ROOT} ")).replace("run ", &format!("exec {USER} ./redsync run "))
+        script
+            .replace("root ", &format!("{ROOT} "))
+            .replace("run ", &format!("exec {USER} ./redsync run "))
     }
 
     fn start(&self, script: &str) -> Running {
@@ -56,7 +66,8 @@ fn last_line(outcome: &Outcome) -> &str {
 fn run_warns_of_a_command_that_it_cannot_end_and_exits_soon_after_the_loss() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
-    let running = shared.start("run -q --expiry 3s backup -- root sh -c 'echo $$ > pid; exec sleep 60'");
+    let running =
+        shared.start("run -q --expiry 3s backup -- root sh -c 'echo $$ > pid; exec sleep 60'");
     let pid = shared.0.wait_for_file("pid");
     server.pause();
     let paused = Instant::now();
@@ -66,14 +77,20 @@ fn run_warns_of_a_command_that_it_cannot_end_and_exits_soon_after_the_loss() {
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
     let after = paused.elapsed();
     // The lock ends 32 ms before its expiry. The rest is for a busy machine.
-    assert!(after < Duration::from_millis(3500), "warned after {after:?}");
+    assert!(
+        after < Duration::from_millis(3500),
+        "warned after {after:?}"
+    );
     assert!(is_alive(&pid));
     let outcome = running.outcome();
     let took = paused.elapsed();
     let is_left = is_alive(&pid);
     kill(&pid);
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(took < Duration::from_secs(12), "redsync ended {took:?} after its last renewal: {outcome}");
+    assert!(
+        took < Duration::from_secs(12),
+        "redsync ended {took:?} after its last renewal: {outcome}"
+    );
     assert!(is_left, "{outcome}");
     let claim = format!(
         "redsync: lock \"backup\" could not be renewed in time, and the command (pid {pid}) still runs"
@@ -88,14 +105,21 @@ fn run_reports_how_long_a_command_ran_without_its_lock() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
     let go = shared.0.fifo("go");
-    let running = shared.start("run -q --expiry 1s backup -- root sh -c 'echo $$ > pid; read line < go'");
+    let running =
+        shared.start("run -q --expiry 1s backup -- root sh -c 'echo $$ > pid; read line < go'");
     let pid = shared.0.wait_for_file("pid");
     server.set("backup", "another client's token", None);
-    wait_until("it warns", SOON, || running.stderr().contains("still runs: no permission to signal it"));
+    wait_until("it warns", SOON, || {
+        running
+            .stderr()
+            .contains("still runs: no permission to signal it")
+    });
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    let claim = format!("redsync: lock \"backup\" was lost, and the command (pid {pid}) ran without it for ");
+    let claim = format!(
+        "redsync: lock \"backup\" was lost, and the command (pid {pid}) ran without it for "
+    );
     assert!(last_line(&outcome).starts_with(&claim), "{outcome}");
     assert!(!outcome.stderr.contains("was ended"), "{outcome}");
 }
@@ -107,16 +131,25 @@ fn run_finds_a_child_that_it_cannot_end() {
     let shared = Shared::new(&server);
     let running = shared
         .start("run -q --expiry 1s backup -- sh -c 'echo $$ > pid; root sh -c \"echo \\$\\$ > child; exec sleep 60\"; :'");
-    let (pid, child) = (shared.0.wait_for_file("pid"), shared.0.wait_for_file("child"));
+    let (pid, child) = (
+        shared.0.wait_for_file("pid"),
+        shared.0.wait_for_file("child"),
+    );
     server.pause();
-    let warning = format!("is lost, but the command (pid {child}) still runs: no permission to signal it");
+    let warning =
+        format!("is lost, but the command (pid {child}) still runs: no permission to signal it");
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
-    wait_until("the shell is gone", Duration::from_secs(2), || !is_alive(&pid));
+    wait_until("the shell is gone", Duration::from_secs(2), || {
+        !is_alive(&pid)
+    });
     assert!(is_alive(&child));
     let outcome = running.outcome();
     kill(&child);
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(last_line(&outcome).contains(&format!("(pid {child}) still runs")), "{outcome}");
+    assert!(
+        last_line(&outcome).contains(&format!("(pid {child}) still runs")),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -126,11 +159,15 @@ fn run_keeps_a_renewed_lock_until_a_command_that_it_cannot_end_has_ended() {
     let shared = Shared::new(&server);
     let go = shared.0.fifo("go");
     // A second child reports SIGTERM. The lock then has a sixth of its expiry left.
-    let teller = "(trap \"echo term > term\" TERM; while :; do sleep 0.02; done) & echo $! > teller;";
+    let teller =
+        "(trap \"echo term > term\" TERM; while :; do sleep 0.02; done) & echo $! > teller;";
     let running = shared.start(&format!(
         "run -q --expiry 12s backup -- sh -c '{teller} echo $$ > pid; root sh -c \"echo \\$\\$ > child; read line < go\"'"
     ));
-    let (teller, child) = (shared.0.wait_for_file("teller"), shared.0.wait_for_file("child"));
+    let (teller, child) = (
+        shared.0.wait_for_file("teller"),
+        shared.0.wait_for_file("child"),
+    );
     server.pause();
     shared.0.wait_for_file("term");
     server.resume();
@@ -144,7 +181,8 @@ fn run_keeps_a_renewed_lock_until_a_command_that_it_cannot_end_has_ended() {
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    let claim = format!("and the command (pid {child}) ended by itself: no permission to signal it");
+    let claim =
+        format!("and the command (pid {child}) ended by itself: no permission to signal it");
     assert!(last_line(&outcome).contains(&claim), "{outcome}");
 }
 
@@ -154,8 +192,8 @@ fn run_reports_a_signal_that_it_cannot_forward() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
     let go = shared.0.fifo("go");
-    let running =
-        shared.start("run -q --expiry 1h backup -- root sh -c 'echo $$ > pid; read line < go; exit 3'");
+    let running = shared
+        .start("run -q --expiry 1h backup -- root sh -c 'echo $$ > pid; read line < go; exit 3'");
     let pid = shared.0.wait_for_file("pid");
     for (signal, name) in [(Signal::TERM, "SIGTERM"), (Signal::INT, "SIGINT")] {
         running.signal(signal);
@@ -175,8 +213,8 @@ fn run_keeps_renewing_the_lock_of_a_command_that_it_cannot_stop() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
     let go = shared.0.fifo("go");
-    let running =
-        shared.start("run -q --expiry 1h backup -- root sh -c 'echo $$ > pid; read line < go; exit 3'");
+    let running = shared
+        .start("run -q --expiry 1h backup -- root sh -c 'echo $$ > pid; read line < go; exit 3'");
     let pid = shared.0.wait_for_file("pid");
     running.signal(Signal::TSTP);
     let warning = format!(
@@ -194,20 +232,33 @@ fn run_keeps_renewing_the_lock_of_a_command_that_it_cannot_stop() {
 fn run_warns_of_a_setuid_command_before_its_start() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
-    let note =
-        "command \"./setpriv\" runs as root (setuid): redsync may be unable to end it if the lock is lost";
+    let note = "command \"./setpriv\" runs as root (setuid): redsync may be unable to end it if the lock is lost";
     for (options, is_noted) in [("", true), ("-q", false)] {
-        let outcome = shared.start(&format!("run {options} backup -- root true")).outcome();
+        let outcome = shared
+            .start(&format!("run {options} backup -- root true"))
+            .outcome();
         assert_eq!(outcome.code, Some(0), "{outcome}");
         assert_eq!(outcome.stderr.contains(note), is_noted, "{outcome}");
     }
     // redsync searches PATH, as for sudo.
-    let outcome = shared.start("PATH=.:$PATH; run backup -- setpriv --reuid 0 true").outcome();
-    assert!(outcome.stderr.contains("command \"setpriv\" runs as root"), "{outcome}");
+    let outcome = shared
+        .start("PATH=.:$PATH; run backup -- setpriv --reuid 0 true")
+        .outcome();
+    assert!(
+        outcome.stderr.contains("command \"setpriv\" runs as root"),
+        "{outcome}"
+    );
     // Root may signal every process.
-    let outcome =
-        crate::support::finish(&mut shared.0.shell(&format!("exec ./redsync run backup -- {ROOT} true")));
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+    let outcome = crate::support::finish(
+        &mut shared
+            .0
+            .shell(&format!("exec ./redsync run backup -- {ROOT} true")),
+    );
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
 }
 
 /// su(1) starts a new session, and so a new process group.
@@ -220,8 +271,9 @@ fn run_ends_a_command_that_su_moved_to_another_session() {
     let shared = Shared::new(&server);
     // With this expiry, SIGKILL comes 300 ms before the end of the lock.
     let options = "-q --expiry 6s --max-hold 6s";
-    let script =
-        format!("exec ./redsync run {options} backup -- {SU} 'trap \"\" TERM; echo $$ > pid; {LOOP}'");
+    let script = format!(
+        "exec ./redsync run {options} backup -- {SU} 'trap \"\" TERM; echo $$ > pid; {LOOP}'"
+    );
     let running = Running::start(&mut shared.0.shell(&script));
     let pid = shared.0.wait_for_file("pid");
 
@@ -229,7 +281,10 @@ fn run_ends_a_command_that_su_moved_to_another_session() {
 
     assert!(!is_alive(&pid), "{outcome}");
     assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(last_line(&outcome).contains("so redsync ended the command"), "{outcome}");
+    assert!(
+        last_line(&outcome).contains("so redsync ended the command"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -246,7 +301,10 @@ fn run_reports_a_process_outside_the_group_that_it_cannot_end() {
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
     let outcome = running.outcome();
     kill(&child);
-    assert!(last_line(&outcome).contains(&format!("(pid {child}) still runs")), "{outcome}");
+    assert!(
+        last_line(&outcome).contains(&format!("(pid {child}) still runs")),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -268,8 +326,9 @@ fn a_command_that_became_another_user_gets_sigterm_when_redsync_is_killed() {
 fn the_watchdog_ends_a_command_that_su_moved_to_another_session() {
     let server = RedisServer::start();
     let shared = Shared::new(&server);
-    let script =
-        format!("exec ./redsync run -q --expiry 2s backup -- {SU} 'trap \"\" TERM; echo $$ > pid; {LOOP}'");
+    let script = format!(
+        "exec ./redsync run -q --expiry 2s backup -- {SU} 'trap \"\" TERM; echo $$ > pid; {LOOP}'"
+    );
     let running = Running::start(&mut shared.0.shell(&script));
     let pid = shared.0.wait_for_file("pid");
     kill_outright(running);

@@ -12,22 +12,44 @@ fn a_quiet_command_names_a_servers_risk_when_it_is_new() {
         server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
         let is_risk = policy != "noeviction";
         assert_eq!(said("-q job").contains(policy), is_risk, "{policy}");
-        assert_eq!((said("-q job"), said("-q other")), (String::new(), String::new()), "{policy}");
+        assert_eq!(
+            (said("-q job"), said("-q other")),
+            (String::new(), String::new()),
+            "{policy}"
+        );
         assert_eq!(said("job").contains(policy), is_risk, "{policy}");
-        assert_eq!(machine.redsync(["doctor", "-q"]).stdout.contains(policy), is_risk, "{policy}");
+        assert_eq!(
+            machine.redsync(["doctor", "-q"]).stdout.contains(policy),
+            is_risk,
+            "{policy}"
+        );
     }
 }
 
 #[test]
 fn missing_nodes_are_a_risk_for_once_and_lead_but_not_for_run() {
     let (server, machine) = (RedisServer::start(), Machine::new());
-    let warns = |line: &str| machine.redsync(line.split(' ')).stderr.contains("this machine only");
+    let warns = |line: &str| {
+        machine
+            .redsync(line.split(' '))
+            .stderr
+            .contains("this machine only")
+    };
     assert!(!warns("run -q job true"));
-    for command in ["once -q --every 1h db1-2026", "lead -q --once scheduler-2026"] {
+    for command in [
+        "once -q --every 1h db1-2026",
+        "lead -q --once scheduler-2026",
+    ] {
         assert!(warns(&format!("{command}-24 true")), "{command}");
         assert!(!warns(&format!("{command}-25 true")), "{command}");
-        assert!(!warns(&format!("{command}-25 --node {} true", server.url())), "{command}");
-        assert!(warns(&format!("{command}-26 true")), "the nodes are missing again: {command}");
+        assert!(
+            !warns(&format!("{command}-25 --node {} true", server.url())),
+            "{command}"
+        );
+        assert!(
+            warns(&format!("{command}-26 true")),
+            "the nodes are missing again: {command}"
+        );
     }
     assert!(
         warns("once -q --every 1h web1 true") && warns("once -q --every 1h web2 true"),
@@ -37,10 +59,17 @@ fn missing_nodes_are_a_risk_for_once_and_lead_but_not_for_run() {
 
 #[test]
 fn an_outage_is_no_change_of_a_risk() {
-    let server =
-        RedisServer::builder().config("maxmemory", "100mb").config("maxmemory-policy", "allkeys-lru").start();
+    let server = RedisServer::builder()
+        .config("maxmemory", "100mb")
+        .config("maxmemory-policy", "allkeys-lru")
+        .start();
     let machine = Machine::with_nodes([&server]);
-    assert!(machine.run_sh("-q job", "true").stderr.contains("allkeys-lru"));
+    assert!(
+        machine
+            .run_sh("-q job", "true")
+            .stderr
+            .contains("allkeys-lru")
+    );
     server.kill();
     assert_eq!(machine.run_sh("-q --try job", "true").code, Some(69));
     server.restart();

@@ -24,7 +24,10 @@ fn run_locks_on_this_machine_without_nodes() {
     assert_eq!(outcome.code, Some(0), "{outcome}");
     assert!(outcome.stderr.contains("on this machine only"), "{outcome}");
     let directory = machine.path("state/redsync");
-    assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(
+        fs::metadata(&directory).unwrap().permissions().mode() & 0o777,
+        0o700
+    );
     assert!(directory.join("locks.db").exists());
 }
 
@@ -32,7 +35,11 @@ fn run_locks_on_this_machine_without_nodes() {
 fn run_prints_nothing_with_nodes() {
     let server = RedisServer::start();
     let outcome = Machine::with_nodes([&server]).run_sh("backup", "true");
-    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.as_str()),
+        (Some(0), ""),
+        "{outcome}"
+    );
     assert_eq!(locks_on(&server), Vec::<String>::new());
 }
 
@@ -41,7 +48,12 @@ fn run_exits_with_127_for_a_missing_command_and_releases_the_lock() {
     let machine = Machine::new();
     let outcome = machine.redsync(["run", "backup", "--", "no-such-command-anywhere"]);
     assert_eq!(outcome.code, Some(127), "{outcome}");
-    assert!(outcome.stderr.contains("redsync: command \"no-such-command-anywhere\" not found"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("redsync: command \"no-such-command-anywhere\" not found"),
+        "{outcome}"
+    );
     let next = machine.run_sh("--try backup", "true");
     assert_eq!(next.code, Some(0), "{next}");
 }
@@ -64,18 +76,35 @@ fn run_reports_a_command_that_it_cannot_start_once() {
     let machine = Machine::new();
     fs::write(machine.path("script"), "#!/bin/sh\n").unwrap();
     for on_lost in ["terminate", "warn"] {
-        for (command, code, kind) in
-            [("no-such-command", 127, "command_not_found"), ("./script", 126, "command_not_executable")]
-        {
-            let text = machine.redsync(["run", "-q", "--on-lost", on_lost, "backup", "--", command]);
+        for (command, code, kind) in [
+            ("no-such-command", 127, "command_not_found"),
+            ("./script", 126, "command_not_executable"),
+        ] {
+            let text =
+                machine.redsync(["run", "-q", "--on-lost", on_lost, "backup", "--", command]);
             assert_eq!(text.code, Some(code), "{text}");
             assert_eq!(text.stderr.lines().count(), 1, "{text}");
-            assert!(text.stderr.starts_with("redsync: c") && text.stderr.contains(command), "{text}");
-            let json =
-                machine.redsync(["run", "-q", "--json", "--on-lost", on_lost, "backup", "--", command]);
+            assert!(
+                text.stderr.starts_with("redsync: c") && text.stderr.contains(command),
+                "{text}"
+            );
+            let json = machine.redsync([
+                "run",
+                "-q",
+                "--json",
+                "--on-lost",
+                on_lost,
+                "backup",
+                "--",
+                command,
+            ]);
             assert_eq!(json.code, Some(code), "{json}");
             let said: serde_json::Value = serde_json::from_str(&json.stderr).expect("one object");
-            assert_eq!((&said["error"], &said["nodes"]), (&kind.into(), &serde_json::json!([])), "{json}");
+            assert_eq!(
+                (&said["error"], &said["nodes"]),
+                (&kind.into(), &serde_json::json!([])),
+                "{json}"
+            );
         }
     }
 }
@@ -86,21 +115,33 @@ fn the_command_inherits_the_same_signal_actions_as_without_redsync() {
     let machine = Machine::new();
     let signals = ["grep", "-E", "^Sig(Blk|Ign|Cgt)", "/proc/self/status"];
     let mut plain = Command::new("env");
-    plain.arg("--default-signal=INT,QUIT,HUP,TERM,USR1,USR2,TSTP,TTIN,TTOU,CONT").args(signals);
+    plain
+        .arg("--default-signal=INT,QUIT,HUP,TERM,USR1,USR2,TSTP,TTIN,TTOU,CONT")
+        .args(signals);
     let plain = finish(&mut plain);
     for on_lost in ["terminate", "warn"] {
-        let arguments = ["run", "-q", "--on-lost", on_lost, "backup", "--"].into_iter().chain(signals);
+        let arguments = ["run", "-q", "--on-lost", on_lost, "backup", "--"]
+            .into_iter()
+            .chain(signals);
         let outcome = machine.redsync(arguments);
         assert_eq!(outcome.code, Some(0), "{outcome}");
-        assert_eq!(signal_masks(&outcome.stdout), signal_masks(&plain.stdout), "{outcome}");
+        assert_eq!(
+            signal_masks(&outcome.stdout),
+            signal_masks(&plain.stdout),
+            "{outcome}"
+        );
     }
 }
 
-/// The masks without signals 32 and 33. The C library keeps these for itself, and its posix_spawn(3) ignores
-/// them.
+/// The masks without signals 32 and 33. The C library keeps these for itself, and its
+/// posix_spawn(3) ignores them.
 fn signal_masks(status: &str) -> Vec<u64> {
-    let masks = status.lines().map(|line| line.split_whitespace().last().unwrap());
-    masks.map(|mask| u64::from_str_radix(mask, 16).unwrap() & !(0b11 << 31)).collect()
+    let masks = status
+        .lines()
+        .map(|line| line.split_whitespace().last().unwrap());
+    masks
+        .map(|mask| u64::from_str_radix(mask, 16).unwrap() & !(0b11 << 31))
+        .collect()
 }
 
 #[test]
@@ -131,7 +172,8 @@ fn run_forwards_a_signal_and_exits_with_the_commands_code() {
         (Signal::USR2, "USR2"),
     ] {
         let ready = format!("ready-{name}");
-        let script = format!("trap 'exit 7' {name}; echo ready > {ready}; while :; do sleep 0.02; done");
+        let script =
+            format!("trap 'exit 7' {name}; echo ready > {ready}; while :; do sleep 0.02; done");
         let running = machine.start_sh("backup", &script);
         machine.wait_for_file(&ready);
         running.signal(signal);
@@ -168,11 +210,16 @@ fn run_forwards_a_signal_to_the_commands_children() {
 fn run_keeps_signals_ignored_for_nohup() {
     let machine = Machine::new();
     let go = machine.fifo("go");
-    let script = "trap '' HUP; exec $redsync run backup -- sh -c 'echo $$ > pid; read line < go; exit 5'";
+    let script =
+        "trap '' HUP; exec $redsync run backup -- sh -c 'echo $$ > pid; read line < go; exit 5'";
     let mut running = Running::start(&mut machine.shell(script));
     let command = machine.wait_for_file("pid");
     running.signal(Signal::HUP);
-    kill_process(Pid::from_raw(command.parse().unwrap()).unwrap(), Signal::HUP).unwrap();
+    kill_process(
+        Pid::from_raw(command.parse().unwrap()).unwrap(),
+        Signal::HUP,
+    )
+    .unwrap();
     assert!(running.is_running());
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
@@ -188,7 +235,10 @@ fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
         machine.wait_for_file("held");
         let mut refused = 0;
         while running.is_running() {
-            let rival = machine.run_sh("--try --expiry 40s backup", "test -e over || echo early > early");
+            let rival = machine.run_sh(
+                "--try --expiry 40s backup",
+                "test -e over || echo early > early",
+            );
             match rival.code {
                 Some(75) => refused += 1,
                 _ => assert_eq!(rival.code, Some(0), "{rival}"),
@@ -199,6 +249,9 @@ fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
         let outcome = running.outcome();
         assert_eq!(outcome.code, Some(0), "{outcome}");
         assert!(refused >= 5, "only {refused} rivals came");
-        assert!(!machine.path("early").exists(), "a rival got in while the command ran: {outcome}");
+        assert!(
+            !machine.path("early").exists(),
+            "a rival got in while the command ran: {outcome}"
+        );
     }
 }

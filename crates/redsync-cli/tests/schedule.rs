@@ -12,8 +12,14 @@ use crate::support::{Machine, Outcome, finish};
 const RARELY: &str = "0 0 29 2 */7";
 
 fn once(machine: &Machine, options: &str, script: &str) -> Outcome {
-    let words = ["once", "--schedule", RARELY].into_iter().chain(options.split_whitespace());
-    finish(machine.command(words.chain(["job", "-c", script])).env("TZ", "UTC"))
+    let words = ["once", "--schedule", RARELY]
+        .into_iter()
+        .chain(options.split_whitespace());
+    finish(
+        machine
+            .command(words.chain(["job", "-c", script]))
+            .env("TZ", "UTC"),
+    )
 }
 
 #[test]
@@ -22,17 +28,24 @@ fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
     let machine = Machine::with_nodes([&server]);
     let outcomes = ["exit 3", "echo $REDSYNC_SCHEDULED", "echo again"]
         .map(|script| once(&machine, "--owner web-1", script));
-    let results = outcomes.each_ref().map(|outcome| (outcome.code, outcome.stdout.as_str()));
-    assert_eq!(results, [(Some(3), ""), (Some(0), "1078012800\n"), (Some(0), "")]);
+    let results = outcomes
+        .each_ref()
+        .map(|outcome| (outcome.code, outcome.stdout.as_str()));
+    assert_eq!(
+        results,
+        [(Some(3), ""), (Some(0), "1078012800\n"), (Some(0), "")]
+    );
     assert!(
-        outcomes[1].stderr.contains("may have run already") && outcomes[2].stderr.contains("ran on web-1")
+        outcomes[1].stderr.contains("may have run already")
+            && outcomes[2].stderr.contains("ran on web-1")
     );
 
     server.command(&["ACL", "SETUSER", "default", "-scan"]);
     let status = machine.redsync(["status", "job"]).stdout;
     let line = "last ran for 2004-02-29T00:00:00Z, on web-1; its next time is 2032-02-29T00:00:00Z";
     assert!(status.contains(line), "{status}");
-    let status: Value = serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();
+    let status: Value =
+        serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();
     assert_eq!(status["last_run"]["scheduled"], 1_078_012_800);
     server.command(&["ACL", "SETUSER", "default", "+scan"]);
     assert_eq!(machine.redsync(["ls"]).stdout, "");
@@ -42,7 +55,10 @@ fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
 fn machines_in_other_time_zones_share_a_run() {
     let machine = Machine::new();
     // Each of these zones is hours away from the scheduled time.
-    let schedule = format!("0 {} * * *", (SystemClock.wall_micros() / 3_600_000_000 + 12) % 24);
+    let schedule = format!(
+        "0 {} * * *",
+        (SystemClock.wall_micros() / 3_600_000_000 + 12) % 24
+    );
     let runs = ["UTC", "Etc/GMT+6", "Etc/GMT-6"].map(|zone| {
         let mut command = machine.command(["once", "--schedule", &schedule, "job", "echo", "ran"]);
         finish(command.env("TZ", zone)).stdout
@@ -54,16 +70,35 @@ fn machines_in_other_time_zones_share_a_run() {
 fn a_wrong_schedule_is_a_usage_error_that_names_the_field() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     for (words, zone, said) in [
-        (&["--schedule", "30 24 * * *"][..], "UTC", "the hour is \"24\""),
+        (
+            &["--schedule", "30 24 * * *"][..],
+            "UTC",
+            "the hour is \"24\"",
+        ),
         (&["--schedule", "0 0 30 2 *"], "UTC", "never comes"),
-        (&["--schedule", "@daily"], "Europe/Berln", "\"Europe/Berln\" in TZ is unknown"),
-        (&["--schedule", "@daily", "--every", "24h"], "UTC", "cannot be used with"),
+        (
+            &["--schedule", "@daily"],
+            "Europe/Berln",
+            "\"Europe/Berln\" in TZ is unknown",
+        ),
+        (
+            &["--schedule", "@daily", "--every", "24h"],
+            "UTC",
+            "cannot be used with",
+        ),
         (&["--every", "@daily"], "UTC", "write --schedule"),
         (&["--every", "30 2 * * *"], "UTC", "write --schedule"),
         (&[], "UTC", "--schedule"),
     ] {
-        let outcome = finish(machine.command([&["once"], words, &["job", "true"]].concat()).env("TZ", zone));
-        assert!(outcome.code == Some(64) && outcome.stderr.contains(said), "{words:?}: {outcome}");
+        let outcome = finish(
+            machine
+                .command([&["once"], words, &["job", "true"]].concat())
+                .env("TZ", zone),
+        );
+        assert!(
+            outcome.code == Some(64) && outcome.stderr.contains(said),
+            "{words:?}: {outcome}"
+        );
     }
 }
 
@@ -72,17 +107,30 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let refused = once(&machine, "-q --at-most-once", "echo paid");
-    assert_eq!((refused.code, &*refused.stdout), (Some(69), ""), "{refused}");
+    assert_eq!(
+        (refused.code, &*refused.stdout),
+        (Some(69), ""),
+        "{refused}"
+    );
     assert!(
-        refused.said().contains("for this scheduled time") && refused.said().contains("--unknown run"),
+        refused.said().contains("for this scheduled time")
+            && refused.said().contains("--unknown run"),
         "{refused}"
     );
 
-    let by_period =
-        machine.redsync("once -q --at-most-once --unknown skip --every 24h job echo paid".split(' '));
-    for skipped in [once(&machine, "-q --at-most-once --unknown skip", "echo paid"), by_period] {
+    let by_period = machine
+        .redsync("once -q --at-most-once --unknown skip --every 24h job echo paid".split(' '));
+    for skipped in [
+        once(&machine, "-q --at-most-once --unknown skip", "echo paid"),
+        by_period,
+    ] {
         assert_eq!((skipped.code, &*skipped.stdout), (Some(0), ""), "{skipped}");
-        assert!(skipped.stderr.contains("is skipped, because --unknown skip"), "{skipped}");
+        assert!(
+            skipped
+                .stderr
+                .contains("is skipped, because --unknown skip"),
+            "{skipped}"
+        );
     }
 }
 
@@ -91,15 +139,21 @@ fn quiet_reports_a_skip_on_a_guess_once_for_each_run() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let by_schedule = || once(&machine, "-q --at-most-once --unknown skip", "true");
-    let by_period =
-        || machine.redsync("once -q --at-most-once --unknown skip --every 24000h pay true".split(' '));
+    let by_period = || {
+        machine.redsync("once -q --at-most-once --unknown skip --every 24000h pay true".split(' '))
+    };
 
     let calls = [by_schedule(), by_period(), by_schedule(), by_period()];
     let without_quiet = once(&machine, "--at-most-once --unknown skip", "true");
 
-    let reports = calls.each_ref().map(|call| call.stderr.contains("is skipped"));
+    let reports = calls
+        .each_ref()
+        .map(|call| call.stderr.contains("is skipped"));
     assert_eq!(reports, [true, true, false, false], "{calls:?}");
-    assert!(without_quiet.stderr.contains("is skipped"), "{without_quiet}");
+    assert!(
+        without_quiet.stderr.contains("is skipped"),
+        "{without_quiet}"
+    );
 }
 
 #[test]
@@ -109,9 +163,18 @@ fn a_program_that_cannot_start_does_not_use_up_the_run_of_at_most_once() {
         fs::write(machine.path("text"), "#!/no/such/shell\n").unwrap();
         machine.install(machine.path("text"), "script", "755");
         let code = |program| {
-            machine.redsync([&["once", "--at-most-once"], &when[..], &["job", program]].concat()).code
+            machine
+                .redsync([&["once", "--at-most-once"], &when[..], &["job", program]].concat())
+                .code
         };
-        let codes = ["no-such-program", "./text", "./script", "false", "no-such-program"].map(code);
+        let codes = [
+            "no-such-program",
+            "./text",
+            "./script",
+            "false",
+            "no-such-program",
+        ]
+        .map(code);
         assert_eq!(codes, [127, 126, 127, 1, 0].map(Some), "{when:?}");
     }
 }
@@ -132,20 +195,35 @@ fn a_job_whose_record_is_forced_is_due_again() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let by_period = || machine.redsync("once --every 24h daily echo ran".split(' '));
-    assert_eq!([once(&machine, "", "echo ran").stdout, by_period().stdout], ["ran\n"; 2]);
+    assert_eq!(
+        [once(&machine, "", "echo ran").stdout, by_period().stdout],
+        ["ran\n"; 2]
+    );
     // This node has it under the other name.
-    let token = servers.iter().find_map(|server| server.get("job:done:at:0")).unwrap();
-    servers[..2].iter().for_each(|server| server.set("job:done:at:0", &token, Some(600_000)));
+    let token = servers
+        .iter()
+        .find_map(|server| server.get("job:done:at:0"))
+        .unwrap();
+    servers[..2]
+        .iter()
+        .for_each(|server| server.set("job:done:at:0", &token, Some(600_000)));
     servers[2].command(&["DEL", "job:done:at:0"]);
     servers[2].set("job:done:at:1", &token, Some(600_000));
-    let daily = servers.iter().flat_map(RedisServer::keys).find(|key| key.starts_with("daily:done")).unwrap();
+    let daily = servers
+        .iter()
+        .flat_map(RedisServer::keys)
+        .find(|key| key.starts_with("daily:done"))
+        .unwrap();
 
     for record in ["job:done:at:0", &daily] {
         let outcome = machine.redsync(["unlock", "--force", "--yes", record]);
         assert!(outcome.stdout.contains("the job is due again"), "{outcome}");
     }
 
-    assert_eq!([once(&machine, "", "echo ran").stdout, by_period().stdout], ["ran\n"; 2]);
+    assert_eq!(
+        [once(&machine, "", "echo ran").stdout, by_period().stdout],
+        ["ran\n"; 2]
+    );
 }
 
 #[test]
@@ -153,8 +231,15 @@ fn a_pipe_is_refused_as_the_time_zone() {
     let machine = Machine::new();
     let pipe = machine.fifo("zone");
 
-    let outcome = finish(machine.command(["once", "--schedule", RARELY, "job", "true"]).env("TZ", pipe));
+    let outcome = finish(
+        machine
+            .command(["once", "--schedule", RARELY, "job", "true"])
+            .env("TZ", pipe),
+    );
 
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("in TZ is not a regular file"), "{outcome}");
+    assert!(
+        outcome.stderr.contains("in TZ is not a regular file"),
+        "{outcome}"
+    );
 }

@@ -16,12 +16,19 @@ fn up_to_k_commands_run_at_a_time_and_each_knows_its_slot() {
             for _ in 0..6 {
                 scope.spawn(|| {
                     let outcome = machine.run_sh("-q --slots 3 render", script);
-                    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+                    assert_eq!(
+                        (outcome.code, outcome.stderr.as_str()),
+                        (Some(0), ""),
+                        "{outcome}"
+                    );
                 });
             }
         });
         let log = machine.read("log");
-        assert!(log.lines().count() == 6 && log.lines().all(|slot| ["0", "1", "2"].contains(&slot)), "{log}");
+        assert!(
+            log.lines().count() == 6 && log.lines().all(|slot| ["0", "1", "2"].contains(&slot)),
+            "{log}"
+        );
     }
 }
 
@@ -33,21 +40,34 @@ fn a_command_may_take_several_slots_and_others_give_up() {
         $redsync run -q --try --slots 3 render true; echo $?
         $redsync run --try --slots 3 --permits 2 render true; echo $?
         $redsync run --slots 4 render true; echo $?";
-    let mut command = machine.shell("exec $redsync run -q --slots 3 --permits 2 render -- sh -c \"$script\"");
+    let mut command =
+        machine.shell("exec $redsync run -q --slots 3 --permits 2 render -- sh -c \"$script\"");
     let outcome = finish(command.env("script", script));
 
     let lines: Vec<&str> = outcome.stdout.lines().collect();
-    let [known, one, two, other] = lines[..] else { panic!("{outcome}") };
-    assert!(["render 0 1", "render 0 2", "render 1 2"].contains(&known), "{outcome}");
+    let [known, one, two, other] = lines[..] else {
+        panic!("{outcome}")
+    };
+    assert!(
+        ["render 0 1", "render 0 2", "render 1 2"].contains(&known),
+        "{outcome}"
+    );
     assert_eq!([one, two, other], ["0", "75", "64"], "{outcome}");
-    assert!(outcome.stderr.contains("semaphore \"render\" has not enough free slots"), "{outcome}");
-    assert!(outcome.stderr.contains("is in use with 3, not 4"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("semaphore \"render\" has not enough free slots"),
+        "{outcome}"
+    );
+    assert!(
+        outcome.stderr.contains("is in use with 3, not 4"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn a_nested_command_without_slots_does_not_see_the_slot_of_the_enclosing_one() {
-    let script =
-        "$redsync run -q --slots 2 render -- $redsync run -q other -c 'echo \"slot ${REDSYNC_SLOT-none}\"'";
+    let script = "$redsync run -q --slots 2 render -- $redsync run -q other -c 'echo \"slot ${REDSYNC_SLOT-none}\"'";
     let outcome = finish(&mut Machine::new().shell(script));
     assert_eq!(outcome.stdout, "slot none\n", "{outcome}");
 }
@@ -55,10 +75,16 @@ fn a_nested_command_without_slots_does_not_see_the_slot_of_the_enclosing_one() {
 #[test]
 fn run_refuses_to_wait_for_slots_that_enclosing_commands_hold() {
     let machine = Machine::new();
-    let script = "$redsync run -q --slots 2 render -- $redsync run -q --slots 2 --permits 2 render -- true";
+    let script =
+        "$redsync run -q --slots 2 render -- $redsync run -q --slots 2 --permits 2 render -- true";
     let outcome = finish(&mut machine.shell(script));
     assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("hold 1 of the 2 slots of \"render\""), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("hold 1 of the 2 slots of \"render\""),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -68,32 +94,47 @@ fn status_shows_each_slot_and_who_waits() {
     let script = "echo > running; read line < go";
     machine.fifo("go");
     let holder = machine.start_sh("-q --owner ann --slots 1 render", script);
-    wait_until("the command runs", SOON, || machine.path("running").exists());
+    wait_until("the command runs", SOON, || {
+        machine.path("running").exists()
+    });
     let alone = machine.redsync(["status", "--json", "render"]);
     assert!(alone.stdout.contains("\"state\":\"held\""), "{alone}");
     let waiter = machine.start_sh("-v --owner bob --slots 1 render", "echo done");
-    wait_until("it says why it waits", SOON, || waiter.stderr().contains("not enough of 1 slots are free"));
+    wait_until("it says why it waits", SOON, || {
+        waiter.stderr().contains("not enough of 1 slots are free")
+    });
 
     let behind = machine.start_sh("-v --owner cem --slots 1 render", "true");
-    wait_until("it says behind whom it waits", SOON, || behind.stderr().contains("behind bob"));
+    wait_until("it says behind whom it waits", SOON, || {
+        behind.stderr().contains("behind bob")
+    });
 
     let status = machine.redsync(["status", "render"]);
     let json = machine.redsync(["status", "--json", "--exit-code", "render"]);
 
     assert!(
-        status
-            .stdout
-            .starts_with("render: 1 of 1 slots are taken; bob waits for one; behind it, 1 waiter: cem\n"),
+        status.stdout.starts_with(
+            "render: 1 of 1 slots are taken; bob waits for one; behind it, 1 waiter: cem\n"
+        ),
         "{status}"
     );
-    assert!(status.stdout.contains("\n  slot 0: held by ann, renewing"), "{status}");
+    assert!(
+        status.stdout.contains("\n  slot 0: held by ann, renewing"),
+        "{status}"
+    );
     assert_eq!(json.code, Some(0), "{json}");
-    assert!(json.stdout.contains("\"slots\":[{") && json.stdout.contains("\"owner\":\"ann\""), "{json}");
+    assert!(
+        json.stdout.contains("\"slots\":[{") && json.stdout.contains("\"owner\":\"ann\""),
+        "{json}"
+    );
     std::fs::write(machine.path("go"), "\n").unwrap();
     assert_eq!(holder.outcome().code, Some(0));
     assert_eq!(waiter.outcome().stdout, "done\n");
     assert_eq!(behind.outcome().code, Some(0));
-    assert_eq!(machine.redsync(["status", "--exit-code", "render"]).code, Some(1));
+    assert_eq!(
+        machine.redsync(["status", "--exit-code", "render"]).code,
+        Some(1)
+    );
 }
 
 #[test]
@@ -101,10 +142,15 @@ fn a_killed_waiter_keeps_others_from_free_slots_for_a_few_seconds_only() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     machine.fifo("go");
-    let holder = machine.start_sh("--expiry 60s --slots 1 render", "echo > running; read line < go");
+    let holder = machine.start_sh(
+        "--expiry 60s --slots 1 render",
+        "echo > running; read line < go",
+    );
     machine.wait_for_file("running");
     let waiter = machine.start_sh("-v --expiry 60s --slots 1 render", "true");
-    wait_until("it is behind the door", SOON, || waiter.stderr().contains("not enough of 1 slots are free"));
+    wait_until("it is behind the door", SOON, || {
+        waiter.stderr().contains("not enough of 1 slots are free")
+    });
     waiter.signal(Signal::KILL);
     waiter.outcome();
     std::fs::write(machine.path("go"), "\n").unwrap();
@@ -137,7 +183,17 @@ fn a_plain_holder_that_keeps_waiters_from_free_slots_is_named() {
     machine.lock("--owner ann --expiry 1h render");
     let refused = machine.run_sh("--expiry 1m --wait 2s --slots 2 render", "true");
     assert_eq!(refused.code, Some(75), "{refused}");
-    assert!(refused.stderr.contains("has free slots, but ann holds the lock of this name"), "{refused}");
+    assert!(
+        refused
+            .stderr
+            .contains("has free slots, but ann holds the lock of this name"),
+        "{refused}"
+    );
     let status = machine.redsync(["status", "render"]);
-    assert!(status.stdout.contains("0 of 2 slots are taken; ann holds the lock of this name"), "{status}");
+    assert!(
+        status
+            .stdout
+            .contains("0 of 2 slots are taken; ann holds the lock of this name"),
+        "{status}"
+    );
 }

@@ -9,7 +9,8 @@ use rustix::process::Signal;
 use crate::support::{Machine, Running, SOON, finish};
 use crate::terminal::Terminal;
 
-/// A master and a worker, each of which records its signals. The master ends at QUIT, the worker at TERM.
+/// A master and a worker, each of which records its signals. The master ends at QUIT, the worker at
+/// TERM.
 const MASTER: &str =
     "for s in HUP INT USR1 USR2 TERM WINCH; do trap \"echo $s >> master\" $s; done; trap exit QUIT
     env --default-signal sh work & while [ -e work ]; do sleep 0.02 & wait $!; done";
@@ -21,10 +22,19 @@ fn with_the_option_only_the_command_gets_signals_and_the_rest_gets_sigterm_after
     for subcommand in ["run", "lead"] {
         let machine = Machine::new();
         let running = start_master(&machine, &format!("{subcommand} --signal-command-only"));
-        let signals = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH, Signal::INT, Signal::TERM];
+        let signals = [
+            Signal::HUP,
+            Signal::USR1,
+            Signal::USR2,
+            Signal::WINCH,
+            Signal::INT,
+            Signal::TERM,
+        ];
         for (count, signal) in (1..).zip(signals) {
             running.signal(signal);
-            wait_until("the master gets it", SOON, || machine.read("master").lines().count() == count);
+            wait_until("the master gets it", SOON, || {
+                machine.read("master").lines().count() == count
+            });
         }
         assert_eq!(machine.read("worker"), "");
 
@@ -42,7 +52,13 @@ fn sigwinch_goes_to_the_group_of_the_command() {
 
     running.signal(Signal::WINCH);
 
-    assert_eq!([machine.wait_for_file("master"), machine.wait_for_file("worker")], ["WINCH"; 2]);
+    assert_eq!(
+        [
+            machine.wait_for_file("master"),
+            machine.wait_for_file("worker")
+        ],
+        ["WINCH"; 2]
+    );
     running.signal(Signal::TERM);
     running.signal(Signal::QUIT);
 }
@@ -51,12 +67,21 @@ fn sigwinch_goes_to_the_group_of_the_command() {
 fn a_standby_survives_a_reload_with_the_option_and_says_why_it_ends_without() {
     let machine = Machine::new();
     let leader = machine.hold("job");
-    for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+    for (signal, name) in [
+        (Signal::HUP, "SIGHUP"),
+        (Signal::USR1, "SIGUSR1"),
+        (Signal::USR2, "SIGUSR2"),
+    ] {
         let standby = start_standby(&machine, name, "");
         standby.signal(signal);
         let outcome = standby.outcome();
         assert_eq!(outcome.code, Some(128 + signal.as_raw()), "{outcome}");
-        assert!(outcome.stderr.contains(&format!("{name} ends this standby")), "{outcome}");
+        assert!(
+            outcome
+                .stderr
+                .contains(&format!("{name} ends this standby")),
+            "{outcome}"
+        );
     }
 
     let standby = start_standby(&machine, "survivor", "--signal-command-only");
@@ -65,14 +90,21 @@ fn a_standby_survives_a_reload_with_the_option_and_says_why_it_ends_without() {
     }
     drop(leader);
     let outcome = standby.outcome();
-    assert_eq!((outcome.code, &*outcome.stdout), (Some(0), "leads\n"), "{outcome}");
+    assert_eq!(
+        (outcome.code, &*outcome.stdout),
+        (Some(0), "leads\n"),
+        "{outcome}"
+    );
 }
 
 #[test]
 fn a_standby_ends_with_its_terminal_also_with_the_option() {
     let machine = Machine::new();
     let _leader = machine.hold("job");
-    let mut terminal = Terminal::start(&machine, "exec $redsync lead --signal-command-only job true");
+    let mut terminal = Terminal::start(
+        &machine,
+        "exec $redsync lead --signal-command-only job true",
+    );
     terminal.wait_for("waiting for job");
     terminal.signal(Signal::HUP);
     assert_eq!(terminal.exit_code(), Some(129));
@@ -83,11 +115,18 @@ fn quiet_does_not_hide_that_the_command_of_a_leader_fails() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let leader = machine.start(["lead", "-q", "job", "false"]);
-    wait_until("it says so", SOON, || leader.stderr().contains("the command has ended (exit status: 1)"));
+    wait_until("it says so", SOON, || {
+        leader
+            .stderr()
+            .contains("the command has ended (exit status: 1)")
+    });
 }
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: systemd runs only there")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: systemd runs only there"
+)]
 fn the_variables_of_systemd_name_the_command_if_they_named_redsync() {
     let machine = Machine::new();
     let show = "-c 'echo $$ $LISTEN_PID $WATCHDOG_PID $(cat) $(cat <&3)'";
@@ -97,10 +136,18 @@ fn the_variables_of_systemd_name_the_command_if_they_named_redsync() {
         );
         let outcome = finish(&mut machine.shell(&script));
         let pid = outcome.stdout.split(' ').next().unwrap();
-        assert_eq!(outcome.stdout, format!("{pid} {pid} 1 in socket\n"), "{outcome}");
+        assert_eq!(
+            outcome.stdout,
+            format!("{pid} {pid} 1 in socket\n"),
+            "{outcome}"
+        );
     }
-    let missing = finish(&mut machine.shell("export WATCHDOG_PID=$$; exec $redsync run job no-such-program"));
-    assert!(missing.code == Some(127) && missing.stderr.contains("not found"), "{missing}");
+    let missing =
+        finish(&mut machine.shell("export WATCHDOG_PID=$$; exec $redsync run job no-such-program"));
+    assert!(
+        missing.code == Some(127) && missing.stderr.contains("not found"),
+        "{missing}"
+    );
 }
 
 #[test]
@@ -117,7 +164,10 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
     if cfg!(all(target_os = "linux", not(as_mac))) {
         loops.extend([
             ("job -c 'echo runs; exec sleep 60' < /dev/null", "runs"),
-            ("outer $redsync run job -c 'echo runs; exec sleep 60' < /dev/null", "runs"),
+            (
+                "outer $redsync run job -c 'echo runs; exec sleep 60' < /dev/null",
+                "runs",
+            ),
             ("taken true", "waiting for"),
         ]);
     }
@@ -132,7 +182,11 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
         // Until the command has the terminal, macOS cannot tell the key from kill(2).
         std::thread::sleep(std::time::Duration::from_millis(200));
         terminal.press("\u{3}");
-        assert_eq!(terminal.status().signal(), Some(Signal::INT.as_raw()), "{words}");
+        assert_eq!(
+            terminal.status().signal(),
+            Some(Signal::INT.as_raw()),
+            "{words}"
+        );
         assert!(!terminal.screen().contains("round 2"), "{words}");
     }
 }
@@ -141,7 +195,10 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
 fn sigint_from_a_program_gives_130_also_at_a_terminal() {
     let machine = Machine::new();
     let _holder = machine.hold("taken");
-    for (words, sign) in [("job -c 'echo runs; exec sleep 60'", "runs"), ("taken true", "waiting for")] {
+    for (words, sign) in [
+        ("job -c 'echo runs; exec sleep 60'", "runs"),
+        ("taken true", "waiting for"),
+    ] {
         let mut terminal = Terminal::start(&machine, &format!("exec $redsync run -v {words}"));
         terminal.wait_for(sign);
         terminal.signal(Signal::INT);
@@ -152,16 +209,30 @@ fn sigint_from_a_program_gives_130_also_at_a_terminal() {
 #[test]
 fn a_password_file_that_comes_late_is_waited_for() {
     let server = RedisServer::start();
-    server.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
-    let machine = Machine::with_urls(&format!("redis://app@127.0.0.1:{}?password_file=token", server.port()));
+    server.command(&[
+        "ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all",
+    ]);
+    let machine = Machine::with_urls(&format!(
+        "redis://app@127.0.0.1:{}?password_file=token",
+        server.port()
+    ));
     for options in ["", "--try", "--wait 300ms"] {
         let outcome = machine.run_sh(&format!("{options} job"), "true");
-        assert!(outcome.code == Some(77) && outcome.stderr.contains("password_file="), "{outcome}");
+        assert!(
+            outcome.code == Some(77) && outcome.stderr.contains("password_file="),
+            "{outcome}"
+        );
     }
-    let waiters = ["run --wait 1m a", "once --wait 1m --every 1h b", "lead --once -q c"]
-        .map(|words| machine.start(words.split(' ').chain(["true"])));
+    let waiters = [
+        "run --wait 1m a",
+        "once --wait 1m --every 1h b",
+        "lead --once -q c",
+    ]
+    .map(|words| machine.start(words.split(' ').chain(["true"])));
     for waiter in &waiters {
-        wait_until("it waits", SOON, || waiter.stderr().contains("waiting for the password file"));
+        wait_until("it waits", SOON, || {
+            waiter.stderr().contains("waiting for the password file")
+        });
     }
 
     fs::write(machine.path("token"), "secret").unwrap();
@@ -180,8 +251,11 @@ fn start_master(machine: &Machine, options: &str) -> Running {
 
 /// Starts a candidate without a terminal, and waits until it is in the queue.
 fn start_standby(machine: &Machine, owner: &str, options: &str) -> Running {
-    let script = format!("exec setsid $redsync lead --once -q --owner {owner} {options} job echo leads");
+    let script =
+        format!("exec setsid $redsync lead --once -q --owner {owner} {options} job echo leads");
     let standby = Running::start(&mut machine.shell(&script));
-    wait_until("it waits", SOON, || machine.redsync(["status", "job"]).stdout.contains(owner));
+    wait_until("it waits", SOON, || {
+        machine.redsync(["status", "job"]).stdout.contains(owner)
+    });
     standby
 }

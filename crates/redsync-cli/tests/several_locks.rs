@@ -13,18 +13,31 @@ fn the_command_runs_under_all_locks_and_knows_their_fences() {
         let script = "$redsync run -q --try b true; echo $?
             echo $REDSYNC_NAME $REDSYNC_FENCE $REDSYNC_FENCE_2 $REDSYNC_FENCE_3
             $redsync status -q b --json";
-        let mut command = machine.shell("exec $redsync run -q c --and b --and a -- sh -c \"$script\"");
+        let mut command =
+            machine.shell("exec $redsync run -q c --and b --and a -- sh -c \"$script\"");
         let outcome = finish(command.env("script", script));
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stderr.as_str()),
+            (Some(0), ""),
+            "{outcome}"
+        );
         let lines: Vec<&str> = outcome.stdout.lines().collect();
-        let [taken, known, status] = lines[..] else { panic!("{outcome}") };
+        let [taken, known, status] = lines[..] else {
+            panic!("{outcome}")
+        };
         assert_eq!(taken, "75");
         let known: Vec<&str> = known.split(' ').collect();
-        let [name, _, second, _] = known[..] else { panic!("{outcome}") };
+        let [name, _, second, _] = known[..] else {
+            panic!("{outcome}")
+        };
         assert_eq!(name, "c");
         assert!(status.contains(&format!("\"fence\":{second}")), "{outcome}");
         for name in ["a", "b", "c"] {
-            assert_eq!(machine.redsync(["status", name, "--exit-code"]).code, Some(1), "{name}");
+            assert_eq!(
+                machine.redsync(["status", name, "--exit-code"]).code,
+                Some(1),
+                "{name}"
+            );
         }
     }
 }
@@ -34,7 +47,10 @@ fn an_inner_command_does_not_see_the_fences_of_the_outer_locks() {
     let machine = Machine::new();
     let script = "$redsync run -q a --and b -- $redsync run -q --no-fence c -- env";
     let outcome = finish(&mut machine.shell(script));
-    assert!(outcome.code == Some(0) && !outcome.stdout.contains("REDSYNC_FENCE"), "{outcome}");
+    assert!(
+        outcome.code == Some(0) && !outcome.stdout.contains("REDSYNC_FENCE"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -44,18 +60,28 @@ fn run_does_not_start_the_command_while_one_lock_is_taken() {
     let held = machine.hold("b");
 
     let tried = machine.redsync(["run", "--try", "a", "--and", "b", "--", "echo", "ran"]);
-    assert_eq!((tried.code, tried.stdout.as_str()), (Some(75), ""), "{tried}");
+    assert_eq!(
+        (tried.code, tried.stdout.as_str()),
+        (Some(75), ""),
+        "{tried}"
+    );
     assert!(tried.stderr.contains("lock \"b\" is held by"), "{tried}");
     assert_eq!(locks_on(&server), ["b"]);
 
-    let waiting = machine.start(["run", "-v", "a", "--and", "b", "--and", "c", "--", "echo", "ran"]);
+    let waiting = machine.start([
+        "run", "-v", "a", "--and", "b", "--and", "c", "--", "echo", "ran",
+    ]);
     wait_until("it says what it waits for", SOON, || {
         waiting.stderr().contains("still waiting for lock \"b\"")
     });
     assert_eq!(waiting.stdout(), "");
     drop(held);
     let outcome = waiting.outcome();
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "ran\n"), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(0), "ran\n"),
+        "{outcome}"
+    );
     assert!(locks_on(&server).is_empty());
 }
 
@@ -69,7 +95,10 @@ fn run_refuses_a_lock_of_any_enclosing_run() {
     ] {
         let outcome = finish(&mut machine.shell(script));
         assert_eq!(outcome.code, Some(64), "{script}: {outcome}");
-        assert!(outcome.stderr.contains("would deadlock"), "{script}: {outcome}");
+        assert!(
+            outcome.stderr.contains("would deadlock"),
+            "{script}: {outcome}"
+        );
     }
 }
 
@@ -79,7 +108,9 @@ fn run_ends_the_command_if_one_of_its_locks_is_lost() {
     let machine = Machine::with_nodes([&server]);
     let arguments = run_arguments("-q --expiry 1s a --and b", "echo > started; exec sleep 60");
     let running = machine.start(arguments);
-    wait_until("the command runs", SOON, || machine.path("started").exists());
+    wait_until("the command runs", SOON, || {
+        machine.path("started").exists()
+    });
 
     server.command(&["DEL", "b"]);
 
@@ -100,7 +131,11 @@ fn commands_that_name_their_locks_in_different_orders_do_not_deadlock() {
                 for _ in 0..10 {
                     let options = format!("--quiet {names}");
                     let outcome = machine.run_sh(&options, "n=$(cat f); n=$((n+1)); echo $n > f");
-                    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{outcome}");
+                    assert_eq!(
+                        (outcome.code, outcome.stderr.as_str()),
+                        (Some(0), ""),
+                        "{outcome}"
+                    );
                 }
             });
         }
@@ -136,14 +171,18 @@ fn the_command_gets_the_warning_signal_if_its_locks_are_at_risk() {
     let machine = Machine::new();
     let script = "trap 'echo warned > log; exit 0' USR1; while :; do sleep 0.02; done";
     // The limit ends the renewal.
-    let outcome = machine.run_sh("-q --expiry 6s --max-hold 6s --warn-signal USR1 a --and b", script);
+    let outcome = machine.run_sh(
+        "-q --expiry 6s --max-hold 6s --warn-signal USR1 a --and b",
+        script,
+    );
     assert_eq!(outcome.code, Some(0), "{outcome}");
     assert_eq!(machine.read("log"), "warned\n");
 }
 
 #[test]
 fn once_refuses_a_second_lock() {
-    let outcome = Machine::new().redsync(["once", "--every", "1h", "a", "--and", "b", "--", "true"]);
+    let outcome =
+        Machine::new().redsync(["once", "--every", "1h", "a", "--and", "b", "--", "true"]);
     assert_eq!(outcome.code, Some(64), "{outcome}");
     assert!(outcome.stderr.contains("--and is for `run`"), "{outcome}");
 }

@@ -13,17 +13,36 @@ fn commands_that_read_run_together_and_one_that_writes_runs_alone() {
         );
         wait_until("a command reads", SOON, || machine.path("reads").exists());
         let beside = machine.run_sh("-q --shared --try prices", "echo beside");
-        assert_eq!((beside.code, beside.stdout.as_str()), (Some(0), "beside\n"), "{beside}");
+        assert_eq!(
+            (beside.code, beside.stdout.as_str()),
+            (Some(0), "beside\n"),
+            "{beside}"
+        );
         let writer = machine.run_sh("--try prices", "echo writes");
-        assert_eq!((writer.code, writer.stdout.as_str()), (Some(75), ""), "{writer}");
+        assert_eq!(
+            (writer.code, writer.stdout.as_str()),
+            (Some(75), ""),
+            "{writer}"
+        );
         assert!(writer.stderr.contains("held by readers"), "{writer}");
         let status = machine.redsync(["status", "-q", "prices"]);
-        assert!(status.stdout.starts_with("prices is held by readers (free in "), "{status}");
-        assert!(status.stdout.contains("; 1 reader: web-1 \"report\"\n"), "{status}");
+        assert!(
+            status
+                .stdout
+                .starts_with("prices is held by readers (free in "),
+            "{status}"
+        );
+        assert!(
+            status.stdout.contains("; 1 reader: web-1 \"report\"\n"),
+            "{status}"
+        );
         let status = machine.redsync(["status", "-q", "--json", "prices"]);
         assert!(status.stdout.contains("\"owner\":\"web-1\""), "{status}");
         let list = machine.redsync(["ls", "-q", "prices"]);
-        assert!(list.stdout.starts_with("prices  readers  shared  free in "), "{list}");
+        assert!(
+            list.stdout.starts_with("prices  readers  shared  free in "),
+            "{list}"
+        );
         let waiter = machine.start_sh("-v prices", "true");
         wait_until("a writer learns that readers may stay", SOON, || {
             waiter.stderr().contains(" unless renewed")
@@ -35,27 +54,54 @@ fn commands_that_read_run_together_and_one_that_writes_runs_alone() {
 #[test]
 fn a_shared_lease_is_extended_and_released_by_its_line() {
     let machine = Machine::new();
-    let (one, other) = (machine.lock("-q --shared prices"), machine.lock("-q --shared prices"));
-    assert_eq!(machine.redsync(["extend", "-q", &one, "--expiry", "1m"]).code, Some(0));
+    let (one, other) = (
+        machine.lock("-q --shared prices"),
+        machine.lock("-q --shared prices"),
+    );
+    assert_eq!(
+        machine
+            .redsync(["extend", "-q", &one, "--expiry", "1m"])
+            .code,
+        Some(0)
+    );
     assert_eq!(machine.redsync(["unlock", "-q", &one]).code, Some(0));
     assert_eq!(
-        machine.redsync(["status", "-q", "--exit-code", "prices"]).code,
+        machine
+            .redsync(["status", "-q", "--exit-code", "prices"])
+            .code,
         Some(0),
         "another still reads"
     );
     assert_eq!(machine.redsync(["unlock", "-q", &other]).code, Some(0));
-    assert_eq!(machine.redsync(["status", "-q", "--exit-code", "prices"]).code, Some(1));
+    assert_eq!(
+        machine
+            .redsync(["status", "-q", "--exit-code", "prices"])
+            .code,
+        Some(1)
+    );
 }
 
 #[test]
 fn an_operator_takes_a_lock_from_all_readers() {
     let machine = Machine::new();
-    let leases = [machine.lock("-q --shared prices"), machine.lock("-q --shared prices")];
+    let leases = [
+        machine.lock("-q --shared prices"),
+        machine.lock("-q --shared prices"),
+    ];
     let forced = machine.redsync(["unlock", "--force", "--yes", "prices"]);
     assert_eq!(forced.code, Some(0), "{forced}");
-    assert!(forced.stdout.contains("was taken from readers and is now free"), "{forced}");
+    assert!(
+        forced
+            .stdout
+            .contains("was taken from readers and is now free"),
+        "{forced}"
+    );
     for lease in leases {
-        assert_ne!(machine.redsync(["extend", "-q", &lease]).code, Some(0), "{lease} was ended");
+        assert_ne!(
+            machine.redsync(["extend", "-q", &lease]).code,
+            Some(0),
+            "{lease} was ended"
+        );
     }
 }
 
@@ -74,5 +120,8 @@ fn shared_is_refused_where_it_would_mislead_or_deadlock() {
     }
     // The reader waits for the writer, and the writer for the reader.
     let nested = finish(&mut machine.shell("$redsync run -q --shared a -- $redsync run a true"));
-    assert!(nested.code == Some(64) && nested.stderr.contains("would deadlock"), "{nested}");
+    assert!(
+        nested.code == Some(64) && nested.stderr.contains("would deadlock"),
+        "{nested}"
+    );
 }

@@ -17,14 +17,19 @@ fn a_lease_from_other_nodes_has_not_ended() {
                 "{text}"
             );
             let json: Value =
-                serde_json::from_str(&machine.redsync([command, "-q", "--json", &lease]).stderr).unwrap();
+                serde_json::from_str(&machine.redsync([command, "-q", "--json", &lease]).stderr)
+                    .unwrap();
             assert_eq!(json["from_other_nodes"], true, "{json}");
             assert_eq!(json["asked"].as_array().map(Vec::len), Some(1), "{json}");
         }
     }
     let localhost = server.url().replace("127.0.0.1", "localhost");
     let renamed = Machine::with_urls(&localhost).redsync(["unlock", &lease]);
-    assert_eq!(renamed.code, Some(0), "another address of the same server: {renamed}");
+    assert_eq!(
+        renamed.code,
+        Some(0),
+        "another address of the same server: {renamed}"
+    );
 }
 
 #[test]
@@ -43,24 +48,40 @@ fn an_answer_names_the_nodes_if_nothing_is_there() {
             &["ls"],
         ] {
             let answer = machine.redsync(words);
-            assert!(answer.stderr.contains("redsync asked ") && answer.stderr.contains(place), "{answer}");
+            assert!(
+                answer.stderr.contains("redsync asked ") && answer.stderr.contains(place),
+                "{answer}"
+            );
         }
         let status = machine.redsync(["status", "stage"]);
         assert!(status.stdout.contains(place), "{status}");
-        let listed: Value = serde_json::from_str(&machine.redsync(["ls", "--json"]).stdout).unwrap();
-        assert!(listed["asked"][0].as_str().unwrap().contains(place), "{listed}");
+        let listed: Value =
+            serde_json::from_str(&machine.redsync(["ls", "--json"]).stdout).unwrap();
+        assert!(
+            listed["asked"][0].as_str().unwrap().contains(place),
+            "{listed}"
+        );
         let refused: Value =
             serde_json::from_str(&machine.redsync(["ask", "--json", "stage"]).stderr).unwrap();
         assert_eq!(refused["asked"], json!(listed["asked"]), "{refused}");
     }
 }
 
-/// Runs a script that ends with a command of redsync, and returns the names of the locks that `ls` prints
-/// there.
+/// Runs a script that ends with a command of redsync, and returns the names of the locks that `ls`
+/// prints there.
 fn names(script: &str, machine: &Machine, urls: [&str; 2]) -> Vec<String> {
-    let outcome = finish(machine.shell(script).env("here", urls[0]).env("there", urls[1]));
+    let outcome = finish(
+        machine
+            .shell(script)
+            .env("here", urls[0])
+            .env("there", urls[1]),
+    );
     assert_eq!(outcome.code, Some(0), "{script}: {outcome}");
-    outcome.stdout.lines().map(|line| line.split("  ").next().unwrap().to_owned()).collect()
+    outcome
+        .stdout
+        .lines()
+        .map(|line| line.split("  ").next().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -69,8 +90,14 @@ fn a_command_uses_the_nodes_of_its_run_unless_it_names_others() {
     let urls = [&*servers[0].url(), &*servers[1].url()];
     let machine = Machine::new();
     for (script, expected) in [
-        ("$redsync run --node $here outer -- $redsync run inner -- $redsync ls", &["inner", "outer"][..]),
-        ("$redsync run --node $here outer -- $redsync run --node $there inner -- $redsync ls", &["inner"]),
+        (
+            "$redsync run --node $here outer -- $redsync run inner -- $redsync ls",
+            &["inner", "outer"][..],
+        ),
+        (
+            "$redsync run --node $here outer -- $redsync run --node $there inner -- $redsync ls",
+            &["inner"],
+        ),
         (
             "$redsync run --node $here outer -- env REDSYNC_NODES=$there $redsync run inner -- $redsync ls",
             &["inner"],
@@ -83,12 +110,20 @@ fn a_command_uses_the_nodes_of_its_run_unless_it_names_others() {
             "$redsync run --node $here outer -- env -u REDSYNC_NODES $redsync run inner -- $redsync ls",
             &["inner"],
         ),
-        ("$redsync lead --once --node $here outer -- $redsync ls", &["outer"]),
+        (
+            "$redsync lead --once --node $here outer -- $redsync ls",
+            &["outer"],
+        ),
     ] {
         assert_eq!(names(script, &machine, urls), expected, "{script}");
     }
     let script = "$redsync run --node $here outer -- sh -c 'unset REDSYNC_NODES; $redsync doctor'";
-    assert!(finish(machine.shell(script).env("here", urls[0])).stdout.contains("locks.db"), "{script}");
+    assert!(
+        finish(machine.shell(script).env("here", urls[0]))
+            .stdout
+            .contains("locks.db"),
+        "{script}"
+    );
 }
 
 #[test]
@@ -97,12 +132,21 @@ fn the_options_of_nodes_are_inherited_with_them() {
     let machine = Machine::new();
     let inner = |options: &str| {
         let run = "$redsync run -q --node $here --max-expiry 2s --restart-guard on --expiry 2s --timeout-factor 0.4 outer";
-        let script =
-            format!("unset REDSYNC_RESTART_GUARD; {run} -- $redsync run {options} --expiry 8s inner -- true");
-        finish(machine.shell(&script).env("here", servers[0].url()).env("there", servers[1].url()))
+        let script = format!(
+            "unset REDSYNC_RESTART_GUARD; {run} -- $redsync run {options} --expiry 8s inner -- true"
+        );
+        finish(
+            machine
+                .shell(&script)
+                .env("here", servers[0].url())
+                .env("there", servers[1].url()),
+        )
     };
     let refused = inner("");
-    assert!(refused.code == Some(64) && refused.stderr.contains("invalid expiry"), "{refused}");
+    assert!(
+        refused.code == Some(64) && refused.stderr.contains("invalid expiry"),
+        "{refused}"
+    );
     let other = inner("--node $there");
     assert_eq!(other.code, Some(0), "{other}");
 }
@@ -112,10 +156,18 @@ fn a_lease_of_this_users_store_is_released_under_a_run_on_servers() {
     let server = RedisServer::start();
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h stage");
-    let script =
-        "$redsync run --node $here outer -- sh -c '$redsync extend $lease && $redsync unlock $lease'";
-    let outcome = finish(machine.shell(script).env("here", server.url()).env("lease", &lease));
-    assert_eq!((outcome.code, outcome.stdout.trim()), (Some(0), &*lease), "{outcome}");
+    let script = "$redsync run --node $here outer -- sh -c '$redsync extend $lease && $redsync unlock $lease'";
+    let outcome = finish(
+        machine
+            .shell(script)
+            .env("here", server.url())
+            .env("lease", &lease),
+    );
+    assert_eq!(
+        (outcome.code, outcome.stdout.trim()),
+        (Some(0), &*lease),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -130,14 +182,26 @@ fn a_lock_that_has_lost_its_nodes_says_so_once() {
     };
     assert_eq!(run("REDSYNC_NODES=$here", "backup-2026-12-24"), "");
     let note = run("", "-q backup-2026-12-25");
-    assert!(run("", "other").contains("on this machine only"), "the first use without -q");
-    assert!(note.contains("is REDSYNC_NODES missing?") && note.contains("locks.db"), "{note}");
+    assert!(
+        run("", "other").contains("on this machine only"),
+        "the first use without -q"
+    );
+    assert!(
+        note.contains("is REDSYNC_NODES missing?") && note.contains("locks.db"),
+        "{note}"
+    );
     // Two scripts may take the lock in two stores, and cron mails each note.
-    for (environment, name) in
-        [("", "backup-2026-12-26"), ("", "other"), ("REDSYNC_NODES=$here", "backup-2026-12-27")]
-    {
+    for (environment, name) in [
+        ("", "backup-2026-12-26"),
+        ("", "other"),
+        ("REDSYNC_NODES=$here", "backup-2026-12-27"),
+    ] {
         assert_eq!(run(environment, name), "", "{environment} {name}");
-        assert_eq!(run("", "backup-2026-12-28"), "", "after {environment} {name}");
+        assert_eq!(
+            run("", "backup-2026-12-28"),
+            "",
+            "after {environment} {name}"
+        );
     }
 }
 
@@ -145,8 +209,17 @@ fn a_lock_that_has_lost_its_nodes_says_so_once() {
 fn a_lock_that_follows_the_run_around_it_to_other_nodes_says_so() {
     let server = RedisServer::start();
     let machine = Machine::new();
-    let script = "$redsync run disk -- true; $redsync run --node $here nightly -- $redsync run disk -- true";
+    let script =
+        "$redsync run disk -- true; $redsync run --node $here nightly -- $redsync run disk -- true";
     let outcome = finish(machine.shell(script).env("here", server.url()));
-    assert!(outcome.stderr.contains("the `run` around it uses these nodes"), "{outcome}");
-    assert!(!outcome.stderr.contains("is REDSYNC_NODES missing?"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("the `run` around it uses these nodes"),
+        "{outcome}"
+    );
+    assert!(
+        !outcome.stderr.contains("is REDSYNC_NODES missing?"),
+        "{outcome}"
+    );
 }

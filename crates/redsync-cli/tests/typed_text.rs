@@ -9,7 +9,10 @@ use serde_json::Value;
 /// What editors, shells and mail programs make of a file with this line.
 fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
     let utf_16 = |unit: fn(u16) -> [u8; 2], mark: &str| -> Vec<u8> {
-        format!("{mark}{line}\r\n").encode_utf16().flat_map(unit).collect()
+        format!("{mark}{line}\r\n")
+            .encode_utf16()
+            .flat_map(unit)
+            .collect()
     };
     let text = |text: String| text.into_bytes();
     vec![
@@ -17,16 +20,28 @@ fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("no line end", text(line.to_owned())),
         ("CR LF", text(format!("{line}\r\n"))),
         ("a byte order mark", text(format!("\u{feff}{line}\n"))),
-        ("empty lines around it", text(format!("\n \r\n\n{line}\n\n\n"))),
+        (
+            "empty lines around it",
+            text(format!("\n \r\n\n{line}\n\n\n")),
+        ),
         ("blanks around it", text(format!("\t  {line} \u{a0}\n"))),
         ("quotes", text(format!("\"{line}\"\n"))),
         ("an assignment", text(format!("LEASE={line}\n"))),
-        ("an assignment in quotes", text(format!("export LEASE='{line}'\r\n"))),
+        (
+            "an assignment in quotes",
+            text(format!("export LEASE='{line}'\r\n")),
+        ),
         ("a line before it", text(format!("The lease:\n{line}\n"))),
         ("a message", text(format!("lease: <{line}>, thanks\n"))),
-        ("UTF-16 of a Windows shell", utf_16(u16::to_le_bytes, "\u{feff}")),
+        (
+            "UTF-16 of a Windows shell",
+            utf_16(u16::to_le_bytes, "\u{feff}"),
+        ),
         ("UTF-16, big-endian", utf_16(u16::to_be_bytes, "\u{feff}")),
-        ("UTF-16 without a mark, after an empty line", utf_16(u16::to_le_bytes, "\r\n")),
+        (
+            "UTF-16 without a mark, after an empty line",
+            utf_16(u16::to_le_bytes, "\r\n"),
+        ),
     ]
 }
 
@@ -34,16 +49,30 @@ fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
 fn a_lease_is_read_from_each_form_of_its_file() {
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h it's");
-    let pretty: Value = serde_json::from_str(&machine.redsync(["extend", "--json", &lease]).stdout).unwrap();
-    let pretty = ("JSON in several lines", serde_json::to_vec_pretty(&pretty).unwrap());
+    let pretty: Value =
+        serde_json::from_str(&machine.redsync(["extend", "--json", &lease]).stdout).unwrap();
+    let pretty = (
+        "JSON in several lines",
+        serde_json::to_vec_pretty(&pretty).unwrap(),
+    );
     for (form, bytes) in saved(&lease).into_iter().chain([pretty]) {
         fs::write(machine.path("lease"), &bytes).unwrap();
         let outcome = finish(&mut machine.shell("$redsync extend - < lease"));
-        assert_eq!((outcome.code, outcome.stdout.trim()), (Some(0), &*lease), "{form}: {outcome}");
-        let Ok(text) = String::from_utf8(bytes) else { continue };
+        assert_eq!(
+            (outcome.code, outcome.stdout.trim()),
+            (Some(0), &*lease),
+            "{form}: {outcome}"
+        );
+        let Ok(text) = String::from_utf8(bytes) else {
+            continue;
+        };
         if !text.contains('\0') {
             let outcome = machine.redsync(["extend", &text]);
-            assert_eq!((outcome.code, outcome.stdout.trim()), (Some(0), &*lease), "{form}: {outcome}");
+            assert_eq!(
+                (outcome.code, outcome.stdout.trim()),
+                (Some(0), &*lease),
+                "{form}: {outcome}"
+            );
         }
     }
 }
@@ -68,7 +97,10 @@ fn a_text_without_a_certain_lease_is_refused_with_its_cause() {
         (format!("{lease} {other}"), "there are several leases"),
         ("lease.txt".to_owned(), "write `-` and `< FILE`"),
         ("backup".to_owned(), "does not begin with \"redsync:\""),
-        (lease[..lease.find(":backup").unwrap()].to_owned(), "was the line cut off?"),
+        (
+            lease[..lease.find(":backup").unwrap()].to_owned(),
+            "was the line cut off?",
+        ),
         ("\u{feff}".to_owned(), "the lease is empty"),
     ] {
         let outcome = machine.redsync(["unlock", &text]);
@@ -80,21 +112,38 @@ fn a_text_without_a_certain_lease_is_refused_with_its_cause() {
 #[test]
 fn a_name_that_ls_or_status_prints_works_as_input() {
     let machine = Machine::new();
-    let names = ["-dash", "back\\slash", "it's", "na\u{ef}ve \u{540d}", "say \"so\"", "two words"];
+    let names = [
+        "-dash",
+        "back\\slash",
+        "it's",
+        "na\u{ef}ve \u{540d}",
+        "say \"so\"",
+        "two words",
+    ];
     for name in names {
         let locked = machine.redsync(["lock", "-q", "--expiry", "1h", "--", name]);
         assert_eq!(locked.code, Some(0), "{locked}");
     }
     let listed = machine.redsync(["ls"]);
-    let shown: Vec<&str> = listed.stdout.lines().filter_map(|line| line.split("  ").next()).collect();
+    let shown: Vec<&str> = listed
+        .stdout
+        .lines()
+        .filter_map(|line| line.split("  ").next())
+        .collect();
     assert_eq!(shown, names, "{listed}");
     for name in shown {
         let status = machine.redsync(["status", "--", name]);
-        assert!(status.stdout.starts_with(&format!("{name} is held by ")), "{status}");
+        assert!(
+            status.stdout.starts_with(&format!("{name} is held by ")),
+            "{status}"
+        );
     }
     let hint = machine.redsync(["status", "-dash"]);
     assert!(
-        hint.code == Some(64) && hint.stderr.contains("write -- before a name that begins with -"),
+        hint.code == Some(64)
+            && hint
+                .stderr
+                .contains("write -- before a name that begins with -"),
         "{hint}"
     );
 }
@@ -104,7 +153,12 @@ fn a_lease_in_place_of_a_name_is_noticed() {
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h stage");
     let has_hint = |outcome: &Outcome| outcome.stderr.contains("a lease of lock \"stage\"");
-    for words in [&["status", &lease][..], &["run", &lease, "true"], &["lock", &lease], &["ls", &lease]] {
+    for words in [
+        &["status", &lease][..],
+        &["run", &lease, "true"],
+        &["lock", &lease],
+        &["ls", &lease],
+    ] {
         let outcome = machine.redsync(words);
         assert!(outcome.code == Some(0) && has_hint(&outcome), "{outcome}");
     }
@@ -116,9 +170,18 @@ fn blanks_and_quotes_in_a_name_are_no_news_for_cron() {
     let machine = Machine::with_nodes([&server]);
     for name in ["stage\r", "\"stage\""] {
         let quiet = machine.redsync(["run", name, "true"]);
-        assert_eq!((quiet.code, quiet.stderr.as_str()), (Some(0), ""), "{quiet}");
+        assert_eq!(
+            (quiet.code, quiet.stderr.as_str()),
+            (Some(0), ""),
+            "{quiet}"
+        );
         let verbose = machine.redsync(["-v", "run", name, "true"]);
-        assert!(verbose.stderr.contains(&format!("lock {name:?} is not lock \"stage\"")), "{verbose}");
+        assert!(
+            verbose
+                .stderr
+                .contains(&format!("lock {name:?} is not lock \"stage\"")),
+            "{verbose}"
+        );
     }
 }
 
@@ -136,8 +199,14 @@ fn a_command_that_cannot_start_says_what_is_missing() {
             "./windows",
             "its lines end as on Windows (CR LF), so the system looks for the interpreter \"/bin/sh\\r\"",
         ),
-        ("./moved", "the interpreter \"/no/such/python\", which does not exist"),
-        ("echo hi", "command \"echo hi\" not found; if it is shell text, write -c before it"),
+        (
+            "./moved",
+            "the interpreter \"/no/such/python\", which does not exist",
+        ),
+        (
+            "echo hi",
+            "command \"echo hi\" not found; if it is shell text, write -c before it",
+        ),
         ("./missing", "command \"./missing\" not found\n"),
     ] {
         let outcome = machine.redsync(["run", "-q", "job", command]);

@@ -8,23 +8,45 @@ use serde_json::{Value, json};
 
 #[test]
 fn each_source_of_nodes_takes_the_forms_of_other_clients() {
-    let [secure, plain] =
-        [RedisServer::builder().tls().start(), RedisServer::builder().password("a,b").start()];
+    let [secure, plain] = [
+        RedisServer::builder().tls().start(),
+        RedisServer::builder().password("a,b").start(),
+    ];
     let others = servers(2);
-    let sentinels = [0, 1].map(|_| RedisServer::builder().sentinel_of("127.0.0.1", others[0].port()).start());
+    let sentinels = [0, 1].map(|_| {
+        RedisServer::builder()
+            .sentinel_of("127.0.0.1", others[0].port())
+            .start()
+    });
     let sentinels = sentinels.each_ref().map(RedisServer::address).join(",");
-    let (socket, secure) = (others[1].dir().join("redis.sock"), format!("127.0.0.1:{}", secure.tls_port()));
+    let (socket, secure) = (
+        others[1].dir().join("redis.sock"),
+        format!("127.0.0.1:{}", secure.tls_port()),
+    );
     let socket = socket.display();
     let (urls, shown): (Vec<String>, Vec<String>) = [
-        (format!("rediss://{secure}/#insecure"), format!("rediss://{secure}")),
-        (format!("redis-sentinel://{sentinels}#main"), format!("redis+sentinel://{sentinels}/main")),
+        (
+            format!("rediss://{secure}/#insecure"),
+            format!("rediss://{secure}"),
+        ),
+        (
+            format!("redis-sentinel://{sentinels}#main"),
+            format!("redis+sentinel://{sentinels}/main"),
+        ),
         (format!("unix:{socket}"), format!("redis+unix://{socket}")),
-        (format!("redis://{}?db=2&password=a,b", plain.address()), format!("redis://{}/2", plain.address())),
+        (
+            format!("redis://{}?db=2&password=a,b", plain.address()),
+            format!("redis://{}/2", plain.address()),
+        ),
     ]
     .into_iter()
     .unzip();
     let machine = Machine::new();
-    fs::write(machine.path("nodes"), format!("# nodes\n{}\n", urls.join(" # a note\n"))).unwrap();
+    fs::write(
+        machine.path("nodes"),
+        format!("# nodes\n{}\n", urls.join(" # a note\n")),
+    )
+    .unwrap();
     let ls = || machine.command(["ls", "--json"]);
 
     for outcome in [
@@ -34,7 +56,11 @@ fn each_source_of_nodes_takes_the_forms_of_other_clients() {
         finish(ls().env("REDSYNC_NODES_FILE", machine.path("nodes"))),
     ] {
         let listed: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
-        assert_eq!((outcome.code, &listed["asked"]), (Some(0), &json!(shown)), "{outcome}");
+        assert_eq!(
+            (outcome.code, &listed["asked"]),
+            (Some(0), &json!(shown)),
+            "{outcome}"
+        );
     }
 }
 
@@ -44,8 +70,12 @@ fn a_word_alone_before_the_at_sign_is_a_password_and_is_not_shown() {
     let machine = Machine::with_urls(&format!("redis://hunter2@{}", server.address()));
     for command in [&["run", "-v", "job", "echo", "ran"][..], &["doctor"]] {
         let outcome = machine.redsync(command);
-        let has_worked =
-            ["ran\n", "the node can keep locks\n"].iter().any(|end| outcome.stdout.ends_with(end));
-        assert!(has_worked && !outcome.to_string().contains("hunter2"), "{outcome}");
+        let has_worked = ["ran\n", "the node can keep locks\n"]
+            .iter()
+            .any(|end| outcome.stdout.ends_with(end));
+        assert!(
+            has_worked && !outcome.to_string().contains("hunter2"),
+            "{outcome}"
+        );
     }
 }

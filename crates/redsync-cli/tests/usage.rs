@@ -17,35 +17,77 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("run backup", " (see redsync run --help)"),
         ("rum backup -- true", " (see redsync --help)"),
         ("run -c true", "<NAME>"),
-        ("run -- true", "there is no lock name before `--`; write `redsync run NAME -- true …`"),
-        ("run --try -- true -f x", "there is no lock name before `--`"),
+        (
+            "run -- true",
+            "there is no lock name before `--`; write `redsync run NAME -- true …`",
+        ),
+        (
+            "run --try -- true -f x",
+            "there is no lock name before `--`",
+        ),
         (
             "run backup",
             "there is no command to run under lock \"backup\"; write `redsync run backup COMMAND`",
         ),
-        ("run backup --", "there is no command to run under lock \"backup\""),
-        ("run backup -c", "a value is required for '--command <TEXT>'"),
-        ("run backup -c true false", "\"false\" follows the lock's name, but -c TEXT is the whole command"),
-        ("run -c true backup -- false", "-c TEXT is the whole command"),
+        (
+            "run backup --",
+            "there is no command to run under lock \"backup\"",
+        ),
+        (
+            "run backup -c",
+            "a value is required for '--command <TEXT>'",
+        ),
+        (
+            "run backup -c true false",
+            "\"false\" follows the lock's name, but -c TEXT is the whole command",
+        ),
+        (
+            "run -c true backup -- false",
+            "-c TEXT is the whole command",
+        ),
         ("run --tyr backup -- true", "unexpected argument '--tyr'"),
         ("run --tyr backup true", "unexpected argument '--tyr'"),
-        ("run backup --tyr true", "unexpected argument '--tyr' found (see redsync run --help)"),
+        (
+            "run backup --tyr true",
+            "unexpected argument '--tyr' found (see redsync run --help)",
+        ),
         (
             "run backup --exipry 1s true",
             "argument '--exipry' found; tip: a similar argument exists: '--expiry' (",
         ),
-        ("status --nod x backup", "tip: a similar argument exists: '--node' ("),
+        (
+            "status --nod x backup",
+            "tip: a similar argument exists: '--node' (",
+        ),
         ("run backup -f true", "unexpected argument '-f'"),
         ("run -E 256 backup true", "256 is not in 0..=255"),
         ("lock -E -1 backup", "unexpected argument '-1'"),
         ("lock --conflict-exit-code=taken backup", "'taken'"),
-        ("run -q -v backup true", "--quiet and --verbose cannot be used together"),
-        ("-q run backup --verbose true", "--quiet and --verbose cannot be used together"),
+        (
+            "run -q -v backup true",
+            "--quiet and --verbose cannot be used together",
+        ),
+        (
+            "-q run backup --verbose true",
+            "--quiet and --verbose cannot be used together",
+        ),
         ("run --owner= backup -- true", "invalid owner"),
-        ("run {x}:redsync:line -- true", "invalid name: it contains \"}:redsync:\""),
-        ("lock --no-fence {x}:redsync:fence", "invalid name: it contains \"}:redsync:\""),
-        ("status {a}:1:redsync:tagged:line", "invalid name: it contains \":redsync:tagged:\""),
-        ("unlock redsync:8000:%7Bx%7D%3Aredsync%3Afence:17", "invalid name: it contains \"}:redsync:\""),
+        (
+            "run {x}:redsync:line -- true",
+            "invalid name: it contains \"}:redsync:\"",
+        ),
+        (
+            "lock --no-fence {x}:redsync:fence",
+            "invalid name: it contains \"}:redsync:\"",
+        ),
+        (
+            "status {a}:1:redsync:tagged:line",
+            "invalid name: it contains \":redsync:tagged:\"",
+        ),
+        (
+            "unlock redsync:8000:%7Bx%7D%3Aredsync%3Afence:17",
+            "invalid name: it contains \"}:redsync:\"",
+        ),
         ("rum backup -- true", "did you mean `run`?"),
         ("lock", "<NAME>"),
         ("completions tcsh", "tcsh"),
@@ -59,22 +101,40 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
             "http:// names no node; use redis://HOST, rediss://HOST, valkey://HOST, redis+unix:///PATH, \
              redis+sentinel://HOST,…/NAME, redis+cluster://HOST,… or sqlite:///PATH\n",
         ),
-        ("status --node memory: backup", "exists only within one process"),
-        ("status --node Memory:x backup", "exists only within one process"),
-        ("status --node redis://127.0.0.1:1 --node redis://127.0.0.1:1 backup", "listed twice"),
+        (
+            "status --node memory: backup",
+            "exists only within one process",
+        ),
+        (
+            "status --node Memory:x backup",
+            "exists only within one process",
+        ),
+        (
+            "status --node redis://127.0.0.1:1 --node redis://127.0.0.1:1 backup",
+            "listed twice",
+        ),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
         assert_eq!(outcome.code, Some(64), "{arguments}: {outcome}");
         assert!(outcome.said().contains(said), "{arguments}: {outcome}");
-        assert!(outcome.stderr.starts_with("redsync: "), "{arguments}: {outcome}");
+        assert!(
+            outcome.stderr.starts_with("redsync: "),
+            "{arguments}: {outcome}"
+        );
         assert_eq!(outcome.stdout, "", "{arguments}: {outcome}");
         let said = outcome.said();
-        let lines = said.lines().filter(|line| !line.contains("this machine only")).count();
+        let lines = said
+            .lines()
+            .filter(|line| !line.contains("this machine only"))
+            .count();
         assert_eq!(lines, 1, "{arguments}: {outcome}");
     }
     let nameless = machine.redsync(["run", "", "--", "true"]);
     assert_eq!(nameless.code, Some(64), "{nameless}");
-    assert!(nameless.stderr.contains("invalid name: it is empty"), "{nameless}");
+    assert!(
+        nameless.stderr.contains("invalid name: it is empty"),
+        "{nameless}"
+    );
 }
 
 #[test]
@@ -96,11 +156,23 @@ fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
 #[test]
 fn completions_and_the_manual_page_contain_the_commands() {
     let machine = Machine::new();
-    for arguments in ["completions bash", "completions zsh", "completions fish", "man"] {
+    for arguments in [
+        "completions bash",
+        "completions zsh",
+        "completions fish",
+        "man",
+    ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{arguments}: {outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stderr.as_str()),
+            (Some(0), ""),
+            "{arguments}: {outcome}"
+        );
         for word in ["run", "unlock", "expiry", "barging", "fence"] {
-            assert!(outcome.stdout.contains(word), "{arguments}: no {word} in {outcome}");
+            assert!(
+                outcome.stdout.contains(word),
+                "{arguments}: no {word} in {outcome}"
+            );
         }
     }
 }
@@ -108,7 +180,10 @@ fn completions_and_the_manual_page_contain_the_commands() {
 #[test]
 fn the_manual_explains_fences_once() {
     let page = Machine::new().redsync(["man"]).stdout;
-    for part in ["A fence is a number that grows", "one small key, kept for 30 days"] {
+    for part in [
+        "A fence is a number that grows",
+        "one small key, kept for 30 days",
+    ] {
         assert_eq!(page.matches(part).count(), 1, "{part:?} in {page}");
     }
 }
@@ -116,9 +191,15 @@ fn the_manual_explains_fences_once() {
 #[test]
 fn the_help_hides_the_watchdogs_argument() {
     let machine = Machine::new();
-    for arguments in
-        ["--help", "run --help", "man", "completions bash", "completions zsh", "completions fish", "__wat"]
-    {
+    for arguments in [
+        "--help",
+        "run --help",
+        "man",
+        "completions bash",
+        "completions zsh",
+        "completions fish",
+        "__wat",
+    ] {
         let outcome = machine.redsync(arguments.split(' '));
         let said = format!("{}{}", outcome.stdout, outcome.stderr);
         assert!(!said.contains("__watch"), "{arguments}: {outcome}");
@@ -133,7 +214,11 @@ fn run_reads_confirm_grants_from_the_environment() {
         let outcome = finish(command.env("REDSYNC_CONFIRM_GRANTS", value));
         assert_eq!(outcome.code, Some(code), "{value}: {outcome}");
         let said = "redsync: REDSYNC_CONFIRM_GRANTS is \"maybe\"; it must be on or off\n";
-        assert_eq!(outcome.stderr, if code == 64 { said } else { "" }, "{value}: {outcome}");
+        assert_eq!(
+            outcome.stderr,
+            if code == 64 { said } else { "" },
+            "{value}: {outcome}"
+        );
     }
 }
 
@@ -147,13 +232,17 @@ fn an_invalid_switch_in_the_environment_exits_with_64_and_lists_the_values() {
         let said = format!("redsync: REDSYNC_RESTART_GUARD is {value:?}; it must be on or off\n");
         assert_eq!(outcome.stderr, said, "{outcome}");
         // The option overrides the variable, so redsync does not check the variable.
-        let mut command = machine.command(["run", "-q", "--restart-guard", "on", "backup", "--", "true"]);
+        let mut command =
+            machine.command(["run", "-q", "--restart-guard", "on", "backup", "--", "true"]);
         let outcome = finish(command.env("REDSYNC_RESTART_GUARD", value));
         assert_eq!(outcome.code, Some(0), "{outcome}");
     }
     let option = machine.redsync(["status", "--restart-guard", "maybe", "backup"]);
     assert_eq!(option.code, Some(64), "{option}");
-    assert!(option.stderr.contains("[possible values: on, off]"), "{option}");
+    assert!(
+        option.stderr.contains("[possible values: on, off]"),
+        "{option}"
+    );
 }
 
 #[test]
@@ -186,10 +275,16 @@ fn redsync_never_prints_a_password() {
         ] {
             let mut with_option = vec!["--node", url];
             with_option.extend(&arguments);
-            for outcome in [by_environment.redsync(&arguments), by_option.redsync(&with_option)] {
+            for outcome in [
+                by_environment.redsync(&arguments),
+                by_option.redsync(&with_option),
+            ] {
                 let said = format!("{}{}", outcome.stdout, outcome.stderr);
                 assert!(!said.contains(PASSWORD), "{url}, {arguments:?}: {outcome}");
-                assert!(!said.is_empty() && !said.contains("panic"), "{url}, {arguments:?}: {outcome}");
+                assert!(
+                    !said.is_empty() && !said.contains("panic"),
+                    "{url}, {arguments:?}: {outcome}"
+                );
             }
         }
     }
@@ -218,16 +313,23 @@ fn redsync_hides_a_password_in_a_misplaced_argument() {
         ] {
             let outcome = machine.redsync(&arguments);
             assert_eq!(outcome.code, Some(64), "{outcome}");
-            assert!(!outcome.stderr.contains("hunter2"), "{arguments:?}: {outcome}");
+            assert!(
+                !outcome.stderr.contains("hunter2"),
+                "{arguments:?}: {outcome}"
+            );
         }
     }
 }
 
 #[test]
 fn run_hides_the_password_of_a_url_in_the_commands_place() {
-    let outcome = Machine::new().redsync(["run", "-q", "backup", "redis://:hunter2@127.0.0.1", "true"]);
+    let outcome =
+        Machine::new().redsync(["run", "-q", "backup", "redis://:hunter2@127.0.0.1", "true"]);
     assert_eq!(outcome.code, Some(127), "{outcome}");
-    assert!(outcome.stderr.contains("not found") && !outcome.stderr.contains("hunter2"), "{outcome}");
+    assert!(
+        outcome.stderr.contains("not found") && !outcome.stderr.contains("hunter2"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -244,7 +346,11 @@ fn the_manual_states_the_limits_of_run() {
     let machine = Machine::new();
     let outcome = machine.redsync(["man"]);
     // Ignores line breaks.
-    let text = outcome.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = outcome
+        .stdout
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     for part in [
         "SIGKILL follows SIGTERM at once",
         "If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM.",
@@ -271,10 +377,18 @@ fn local_locks_follow_the_xdg_specification() {
     let mut command = machine.command(["lock", "backup"]);
     let outcome = finish(command.env_remove("HOME").env_remove("XDG_STATE_HOME"));
     assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(outcome.stderr.contains("neither HOME nor XDG_STATE_HOME"), "{outcome}");
+    assert!(
+        outcome.stderr.contains("neither HOME nor XDG_STATE_HOME"),
+        "{outcome}"
+    );
 
     let mut command = machine.command(["lock", "backup"]);
     let outcome = finish(command.env("XDG_STATE_HOME", "/dev/null/such"));
     assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(outcome.stderr.contains("cannot create /dev/null/such/redsync"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("cannot create /dev/null/such/redsync"),
+        "{outcome}"
+    );
 }

@@ -11,12 +11,20 @@ use rustix::process::Signal;
 #[test]
 fn try_exits_at_once_and_names_the_holder() {
     let machine = Machine::new();
-    let _holder = machine.start_sh("--owner web-2:311 backup", "echo held > held; exec sleep 60");
+    let _holder = machine.start_sh(
+        "--owner web-2:311 backup",
+        "echo held > held; exec sleep 60",
+    );
     machine.wait_for_file("held");
     let outcome = machine.run_sh("--try backup", "echo in");
     assert_eq!(outcome.code, Some(75), "{outcome}");
     assert_eq!(outcome.stdout, "", "{outcome}");
-    assert!(outcome.stderr.contains("redsync: lock \"backup\" is held by web-2:311"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("redsync: lock \"backup\" is held by web-2:311"),
+        "{outcome}"
+    );
     assert!(outcome.net < Duration::from_secs(3), "{outcome}");
 }
 
@@ -38,7 +46,9 @@ fn run_waits_without_limit_by_default() {
     let machine = Machine::new();
     let holder = machine.hold("backup");
     let mut waiter = machine.start_sh("-v backup", "echo in > in; exit 5");
-    wait_until("the waiter has started", SOON, || waiter.stderr().contains("this machine only"));
+    wait_until("the waiter has started", SOON, || {
+        waiter.stderr().contains("this machine only")
+    });
     assert!(waiter.is_running());
     assert!(!machine.path("in").exists());
     holder.signal(Signal::TERM);
@@ -53,9 +63,20 @@ fn unreachable_nodes_give_69_and_not_75() {
         let outcome = machine.run_sh(options, "echo in");
         assert_eq!(outcome.code, Some(69), "{options}: {outcome}");
         assert_eq!(outcome.stdout, "", "{outcome}");
-        assert!(outcome.stderr.contains("no quorum to take lock \"backup\""), "{outcome}");
-        assert!(outcome.stderr.contains("\n  run `redsync doctor`"), "{outcome}");
-        assert!(outcome.stderr.contains("redis://127.0.0.1:1: cannot connect"), "{outcome}");
+        assert!(
+            outcome.stderr.contains("no quorum to take lock \"backup\""),
+            "{outcome}"
+        );
+        assert!(
+            outcome.stderr.contains("\n  run `redsync doctor`"),
+            "{outcome}"
+        );
+        assert!(
+            outcome
+                .stderr
+                .contains("redis://127.0.0.1:1: cannot connect"),
+            "{outcome}"
+        );
         assert_eq!(outcome.stderr.lines().count(), 2, "{outcome}");
         assert!(outcome.net < Duration::from_secs(4), "{outcome}");
     }
@@ -71,7 +92,12 @@ fn run_tolerates_an_unreachable_minority() {
     servers[2].kill();
     let outcome = machine.run_sh("--try --expiry 40s backup", "exit 6");
     assert_eq!(outcome.code, Some(69), "{outcome}");
-    assert!(outcome.stderr.contains("2 of 3 nodes failed, 2 must answer"), "{outcome}");
+    assert!(
+        outcome
+            .stderr
+            .contains("2 of 3 nodes failed, 2 must answer"),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -84,23 +110,39 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
         servers.iter().all(|server| server.get("backup").is_some())
     });
     let token = servers[0].get("backup").unwrap();
-    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129), (Signal::QUIT, 131)] {
+    for (signal, code) in [
+        (Signal::INT, 130),
+        (Signal::TERM, 143),
+        (Signal::HUP, 129),
+        (Signal::QUIT, 131),
+    ] {
         for command in ["run", "lock"] {
-            let command =
-                if command == "run" { vec!["run", "backup", "--", "true"] } else { vec!["lock", "backup"] };
+            let command = if command == "run" {
+                vec!["run", "backup", "--", "true"]
+            } else {
+                vec!["lock", "backup"]
+            };
             let sets = servers[0].command_count("set");
             let waiter = machine.start(command);
-            wait_until("the waiter has tried", SOON, || servers[0].command_count("set") > sets);
+            wait_until("the waiter has tried", SOON, || {
+                servers[0].command_count("set") > sets
+            });
             waiter.signal(signal);
             let outcome = waiter.outcome();
             assert_eq!(outcome.code, Some(code), "{outcome}");
-            assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("", ""), "{outcome}");
+            assert_eq!(
+                (outcome.stdout.as_str(), outcome.stderr.as_str()),
+                ("", ""),
+                "{outcome}"
+            );
         }
     }
     assert!(holder.is_running());
     for server in &servers {
         // The server may read the release after the process has ended.
-        wait_until("nothing stays behind", SOON, || locks_on(server) == ["backup"]);
+        wait_until("nothing stays behind", SOON, || {
+            locks_on(server) == ["backup"]
+        });
         assert_eq!(server.get("backup").as_ref(), Some(&token));
     }
 }
@@ -114,18 +156,28 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
     server.set("backup", "another client's token", Some(3000));
     let sets = server.command_count("set");
     let waiter = machine.start_sh("--expiry 1h backup", "true");
-    wait_until("the waiter has tried", SOON, || server.command_count("set") > sets);
+    wait_until("the waiter has tried", SOON, || {
+        server.command_count("set") > sets
+    });
     server.pause();
-    wait_until("the next attempt is in the paused server's queue", SOON, || queued_at(server.port()) > 0);
+    wait_until(
+        "the next attempt is in the paused server's queue",
+        SOON,
+        || queued_at(server.port()) > 0,
+    );
     waiter.signal(Signal::TERM);
     let outcome = waiter.outcome();
     assert_eq!(outcome.code, Some(143), "{outcome}");
-    // From then on, the server would grant the attempt for an hour. It is paused, so no event shows the
-    // expiry of the other lease.
+    // From then on, the server would grant the attempt for an hour. It is paused, so no event shows
+    // the expiry of the other lease.
     thread::sleep((other_lease + Duration::from_millis(100)).saturating_sub(began.elapsed()));
     server.resume();
-    wait_until("the server has read what was sent", SOON, || queued_at(server.port()) == 0);
-    wait_until("the attempt is undone", SOON, || locks_on(&server).is_empty());
+    wait_until("the server has read what was sent", SOON, || {
+        queued_at(server.port()) == 0
+    });
+    wait_until("the attempt is undone", SOON, || {
+        locks_on(&server).is_empty()
+    });
 }
 
 /// The number of bytes that the server at this port has not read yet, from the kernel's tables.
@@ -135,8 +187,8 @@ fn queued_at(port: u16) -> u64 {
     let local = format!(":{port:04X}");
     let queues = table.lines().filter_map(|line| {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        let is_connection =
-            columns.get(1)?.ends_with(&local) && columns.get(3).is_some_and(|state| *state != LISTENING);
+        let is_connection = columns.get(1)?.ends_with(&local)
+            && columns.get(3).is_some_and(|state| *state != LISTENING);
         let (_, received) = columns.get(4)?.split_once(':')?;
         is_connection.then(|| u64::from_str_radix(received, 16).unwrap())
     });
@@ -168,7 +220,10 @@ fn assert_ends_at_term(machine: &Machine, port: u16) {
     let signalled = Stopwatch::start();
     waiter.signal(Signal::TERM);
     let outcome = waiter.outcome();
-    assert!(outcome.code == Some(143) && signalled.net() < limit, "{outcome}");
+    assert!(
+        outcome.code == Some(143) && signalled.net() < limit,
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -206,7 +261,11 @@ fn run_finds_a_duplicate_server_beside_a_hung_one() {
 fn run_waits_for_a_slow_server_to_identify_itself() {
     let server = RedisServer::start();
     server.pause();
-    let twice = format!("{},{}", server.url(), server.url().replace("127.0.0.1", "localhost"));
+    let twice = format!(
+        "{},{}",
+        server.url(),
+        server.url().replace("127.0.0.1", "localhost")
+    );
     let running = Machine::with_urls(&twice).start_sh("--try backup", "true");
     // The time is the point of this test: the server answers late, but within its second.
     thread::sleep(Duration::from_millis(550));
@@ -224,26 +283,48 @@ fn a_long_wait_writes_a_log_line() {
     machine.wait_for_file("held");
     server.set("foreign", "q1Zx+/b4u0r3o0B3m9nD3A==", None);
     // Started together, because each waits for five seconds.
-    let waiters = ["backup", "--quiet backup", "foreign"].map(|options| machine.start_sh(options, "true"));
+    let waiters =
+        ["backup", "--quiet backup", "foreign"].map(|options| machine.start_sh(options, "true"));
     let json = machine.start(["run", "--json", "backup", "--", "true"]);
-    wait_until("the last of them has said something", SOON, || json.stderr().contains('\n'));
+    wait_until("the last of them has said something", SOON, || {
+        json.stderr().contains('\n')
+    });
     wait_until("all have said something", SOON, || {
-        [&waiters[0], &waiters[2]].iter().all(|waiter| waiter.stderr().contains("still waiting"))
+        [&waiters[0], &waiters[2]]
+            .iter()
+            .all(|waiter| waiter.stderr().contains("still waiting"))
     });
     let plain = waiters[0].stderr();
-    let (begin, end) = ("redsync: still waiting for lock \"backup\" after 5", " s left)\n");
+    let (begin, end) = (
+        "redsync: still waiting for lock \"backup\" after 5",
+        " s left)\n",
+    );
     assert!(plain.starts_with(begin) && plain.ends_with(end), "{plain}");
 
-    assert!(plain.contains(" in queue; held by web-1:20, renewing ("), "{plain}");
+    assert!(
+        plain.contains(" in queue; held by web-1:20, renewing ("),
+        "{plain}"
+    );
     assert_eq!(plain.lines().count(), 1, "{plain}");
     assert_eq!(waiters[1].stderr(), "");
     let foreign = waiters[2].stderr();
     let end = "1st in queue; held by token q1Zx+/b4u0r3o0B3…, never expires\n";
     assert!(foreign.ends_with(end), "{foreign}");
     let said: serde_json::Value = serde_json::from_str(&json.stderr()).unwrap();
-    assert_eq!((&said["warning"], &said["name"]), (&"waiting".into(), &"backup".into()), "{said}");
-    assert!(said["waited_ms"].as_u64().unwrap() >= 5_000 && said["place"].is_u64(), "{said}");
-    assert_eq!((&said["owner"], &said["renews"]), (&"web-1:20".into(), &true.into()), "{said}");
+    assert_eq!(
+        (&said["warning"], &said["name"]),
+        (&"waiting".into(), &"backup".into()),
+        "{said}"
+    );
+    assert!(
+        said["waited_ms"].as_u64().unwrap() >= 5_000 && said["place"].is_u64(),
+        "{said}"
+    );
+    assert_eq!(
+        (&said["owner"], &said["renews"]),
+        (&"web-1:20".into(), &true.into()),
+        "{said}"
+    );
 }
 
 #[test]
@@ -255,8 +336,9 @@ fn verbose_reports_the_holder_from_the_start_of_the_wait() {
     let reports = |options: &str| {
         let waiter = machine.run_sh(options, "true");
         assert_eq!(waiter.code, Some(75), "{waiter}");
-        let is_report =
-            |line: &str| line.contains("waiting for lock") && line.contains("held by web-1:20, renewing (");
+        let is_report = |line: &str| {
+            line.contains("waiting for lock") && line.contains("held by web-1:20, renewing (")
+        };
         waiter.stderr.lines().any(is_report)
     };
     assert!(reports("--verbose --wait 2s backup"));

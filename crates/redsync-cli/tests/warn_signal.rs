@@ -21,7 +21,8 @@ fn the_command_gets_the_signal_once_while_renewal_fails() {
 fn the_command_can_go_on_after_a_late_renewal() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let script = "trap 'echo warned > log' USR1; echo $$ > pid; until [ -e done ]; do sleep 0.02; done";
+    let script =
+        "trap 'echo warned > log' USR1; echo $$ > pid; until [ -e done ]; do sleep 0.02; done";
     let running = machine.start_sh("--expiry 9s --warn-signal SIGUSR1 backup", script);
     machine.wait_for_file("pid");
     server.pause();
@@ -37,6 +38,9 @@ fn run_refuses_a_signal_that_no_command_can_handle() {
     for signal in ["KILL", "STOP", "9", "nonsense"] {
         let outcome = Machine::new().run_sh(&format!("--warn-signal {signal} backup"), "true");
         assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("it is none of HUP, INT"), "{outcome}");
+        assert!(
+            outcome.stderr.contains("it is none of HUP, INT"),
+            "{outcome}"
+        );
     }
 }

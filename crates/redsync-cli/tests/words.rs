@@ -14,8 +14,15 @@ fn the_command_begins_at_the_first_word_after_the_name_that_is_no_option() {
         "run --try job -q -- printf %s. --try -q -f x --node y -- z -h",
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""), "{arguments}: {outcome}");
-        assert_eq!(outcome.stdout, "--try.-q.-f.x.--node.y.--.z.-h.", "{arguments}: {outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stderr.as_str()),
+            (Some(0), ""),
+            "{arguments}: {outcome}"
+        );
+        assert_eq!(
+            outcome.stdout, "--try.-q.-f.x.--node.y.--.z.-h.",
+            "{arguments}: {outcome}"
+        );
     }
 }
 
@@ -32,9 +39,18 @@ fn after_two_dashes_the_command_may_begin_with_a_dash() {
 fn help_after_the_commands_name_belongs_to_the_command() {
     let machine = Machine::new();
     let outcome = machine.redsync(["run", "-q", "job", "echo", "--help", "me"]);
-    assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(0), "--help me\n"), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stdout.as_str()),
+        (Some(0), "--help me\n"),
+        "{outcome}"
+    );
     let outcome = machine.redsync(["run", "-q", "job", "--help"]);
-    assert!(outcome.stdout.contains("Usage: redsync run [OPTIONS] NAME [--] COMMAND [ARGS]..."), "{outcome}");
+    assert!(
+        outcome
+            .stdout
+            .contains("Usage: redsync run [OPTIONS] NAME [--] COMMAND [ARGS]..."),
+        "{outcome}"
+    );
 }
 
 #[test]
@@ -47,7 +63,11 @@ fn run_accepts_a_shell_text_before_or_after_the_name() {
         vec!["run", "-q", "job", "--command", text],
     ] {
         let outcome = machine.redsync(&arguments);
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(3), "job 0\n"), "{arguments:?}: {outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(3), "job 0\n"),
+            "{arguments:?}: {outcome}"
+        );
     }
 }
 
@@ -63,7 +83,10 @@ fn a_wait_of_zero_means_try() {
         assert!(outcome.net.as_secs() < 5, "{outcome}");
     }
     assert_eq!(machine.redsync(["unlock", &held]).code, Some(0));
-    assert_eq!(machine.redsync(["run", "--wait", "0s", "job", "true"]).code, Some(0));
+    assert_eq!(
+        machine.redsync(["run", "--wait", "0s", "job", "true"]).code,
+        Some(0)
+    );
 }
 
 #[test]
@@ -78,8 +101,15 @@ fn conflict_exit_code_sets_the_code_of_a_taken_lock() {
         ("run --try job true", 75),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(code), ""), "{arguments}: {outcome}");
-        assert!(outcome.stderr.contains("is held by web-2"), "{arguments}: {outcome}");
+        assert_eq!(
+            (outcome.code, outcome.stdout.as_str()),
+            (Some(code), ""),
+            "{arguments}: {outcome}"
+        );
+        assert!(
+            outcome.stderr.contains("is held by web-2"),
+            "{arguments}: {outcome}"
+        );
     }
     // The code applies only to a taken lock.
     server.kill();
@@ -99,7 +129,11 @@ fn quiet_reports_a_taken_lock_only_by_the_exit_code() {
     ] {
         let outcome = machine.redsync(arguments.split(' '));
         assert_eq!(outcome.code, Some(code), "{arguments}: {outcome}");
-        assert_eq!((outcome.stdout.as_str(), outcome.stderr.as_str()), ("", ""), "{arguments}: {outcome}");
+        assert_eq!(
+            (outcome.stdout.as_str(), outcome.stderr.as_str()),
+            ("", ""),
+            "{arguments}: {outcome}"
+        );
     }
     server.kill();
     let outcome = machine.redsync(["run", "-q", "--try", "job", "true"]);
@@ -111,7 +145,10 @@ fn verbose_lists_the_nodes() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let outcome = machine.redsync(["run", "-v", "job", "true"]);
-    let said = format!("redsync: locking on 1 node: {} (from REDSYNC_NODES)\n", server.url());
+    let said = format!(
+        "redsync: locking on 1 node: {} (from REDSYNC_NODES)\n",
+        server.url()
+    );
     assert_eq!((outcome.code, outcome.stderr), (Some(0), said));
 }
 
@@ -119,7 +156,15 @@ fn verbose_lists_the_nodes() {
 fn the_subcommand_help_prints_the_same_help() {
     let machine = Machine::new();
     let all = finish(&mut machine.command(["help"]));
-    assert_eq!((all.code, &all.stdout), (Some(0), &machine.redsync(["--help"]).stdout), "{all}");
+    assert_eq!(
+        (all.code, &all.stdout),
+        (Some(0), &machine.redsync(["--help"]).stdout),
+        "{all}"
+    );
     let run = machine.redsync(["help", "run"]);
-    assert_eq!((run.code, &run.stdout), (Some(0), &machine.redsync(["run", "--help"]).stdout), "{run}");
+    assert_eq!(
+        (run.code, &run.stdout),
+        (Some(0), &machine.redsync(["run", "--help"]).stdout),
+        "{run}"
+    );
 }

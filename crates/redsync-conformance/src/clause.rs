@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::claims::{
-    acquire, concurrency, counter, extend, fencing, identity, inspect, list, naming, order, pushes, queue,
-    release, sharing, succession,
+    acquire, concurrency, counter, extend, fencing, identity, inspect, list, naming, order, pushes,
+    queue, release, sharing, succession,
 };
 use crate::report::Failure;
 use crate::trial::{Breach, Trial, Verdict};
@@ -67,7 +67,10 @@ impl Clause {
         let verdict = match timeout(CLAUSE_DEADLINE, task.join_next()).await {
             Ok(Some(Ok(verdict))) => verdict,
             Ok(Some(Err(error))) => Err(Breach::new("an answer", panic_message(error))),
-            Ok(None) | Err(_) => Err(Breach::new("an end", format!("none within {CLAUSE_DEADLINE:?}"))),
+            Ok(None) | Err(_) => Err(Breach::new(
+                "an end",
+                format!("none within {CLAUSE_DEADLINE:?}"),
+            )),
         };
         task.shutdown().await;
         verdict
@@ -255,8 +258,10 @@ fn panic_message(error: tokio::task::JoinError) -> String {
         return "the runtime ended".into();
     };
     let text: &(dyn Any + Send) = &*panic;
-    let message =
-        text.downcast_ref::<String>().map(String::as_str).or_else(|| text.downcast_ref::<&str>().copied());
+    let message = text
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or_else(|| text.downcast_ref::<&str>().copied());
     format!("a panic: {}", message.unwrap_or("without a message"))
 }
 

@@ -17,7 +17,11 @@ impl Report {
         node: String,
         verdicts: impl Iterator<Item = (&'static str, Result<(), Failure>)>,
     ) -> Self {
-        let mut report = Self { node, passed: Vec::new(), failures: Vec::new() };
+        let mut report = Self {
+            node,
+            passed: Vec::new(),
+            failures: Vec::new(),
+        };
         for (clause, verdict) in verdicts {
             match verdict {
                 Ok(()) => report.passed.push(clause),
@@ -48,26 +52,47 @@ impl Report {
     }
 }
 
-/// One line if the node keeps every clause. Otherwise each failure with the expected and the actual answer.
+/// One line if the node keeps every clause. Otherwise each failure with the expected and the actual
+/// answer.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, passed, failures } = self;
+        let Self {
+            node,
+            passed,
+            failures,
+        } = self;
         let all = passed.len() + failures.len();
         if failures.is_empty() {
             return write!(f, "{node} keeps all {all} clauses of the node contract");
         }
-        write!(f, "{node} breaks {} of {all} clauses of the node contract:", failures.len())?;
+        write!(
+            f,
+            "{node} breaks {} of {all} clauses of the node contract:",
+            failures.len()
+        )?;
         // A server that is down breaks every clause in the same way. The report says so once.
         let mut groups: Vec<(&Failure, Vec<&str>)> = Vec::new();
         for failure in failures {
-            let same = |first: &Failure| first.expected == failure.expected && first.actual == failure.actual;
+            let same = |first: &Failure| {
+                first.expected == failure.expected && first.actual == failure.actual
+            };
             match groups.iter_mut().find(|(first, _)| same(first)) {
                 Some((_, clauses)) => clauses.push(failure.clause),
                 None => groups.push((failure, vec![failure.clause])),
             }
         }
-        for (Failure { expected, actual, .. }, clauses) in groups {
-            write!(f, "\n\n  {}\n    expected  {expected}\n    actual    {actual}", clauses.join("\n  "))?;
+        for (
+            Failure {
+                expected, actual, ..
+            },
+            clauses,
+        ) in groups
+        {
+            write!(
+                f,
+                "\n\n  {}\n    expected  {expected}\n    actual    {actual}",
+                clauses.join("\n  ")
+            )?;
         }
         Ok(())
     }
@@ -87,7 +112,11 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: expected {}, actual {}", self.clause, self.expected, self.actual)
+        write!(
+            f,
+            "{}: expected {}, actual {}",
+            self.clause, self.expected, self.actual
+        )
     }
 }
 

@@ -20,7 +20,9 @@ use redsync::{LockName, Token};
 use tokio::time::timeout;
 
 pub(crate) use self::client::{Client, Push};
-pub(crate) use self::fence::{HALF_A_SECOND, HIGHEST, RETENTION, SECOND, beyond, exactly, proposal};
+pub(crate) use self::fence::{
+    HALF_A_SECOND, HIGHEST, RETENTION, SECOND, beyond, exactly, proposal,
+};
 pub(crate) use self::lease::{Lease, Observation};
 pub(crate) use self::lock::Lock;
 pub(crate) use self::owner::Owner;
@@ -37,9 +39,10 @@ pub(crate) const LESS_LONG: Duration = Duration::from_secs(60);
 /// An expiry whose end a clause waits for.
 pub(crate) const SHORT: Duration = Duration::from_millis(250);
 
-/// Expiries for a step that must happen before the lease ends. On a slow machine, the clause repeats the step
-/// with a longer one.
-pub(crate) const SHORT_OR_SLOWER: [Duration; 3] = [SHORT, Duration::from_secs(1), Duration::from_secs(4)];
+/// Expiries for a step that must happen before the lease ends. On a slow machine, the clause
+/// repeats the step with a longer one.
+pub(crate) const SHORT_OR_SLOWER: [Duration; 3] =
+    [SHORT, Duration::from_secs(1), Duration::from_secs(4)];
 
 /// The expected and the actual answer of a node.
 #[derive(Debug)]
@@ -50,7 +53,10 @@ pub(crate) struct Breach {
 
 impl Breach {
     pub(crate) fn new(expected: impl Into<String>, actual: impl Into<String>) -> Self {
-        Self { expected: expected.into(), actual: actual.into() }
+        Self {
+            expected: expected.into(),
+            actual: actual.into(),
+        }
     }
 
     pub(crate) fn answered(expected: impl Into<String>, answer: impl Debug) -> Self {
@@ -70,7 +76,11 @@ pub(crate) struct Trial {
 
 impl Trial {
     pub(crate) fn new(node: Arc<dyn Node>) -> Self {
-        Self { node, owners: Arc::default(), is_interrupted: Arc::default() }
+        Self {
+            node,
+            owners: Arc::default(),
+            is_interrupted: Arc::default(),
+        }
     }
 
     /// Returns a new random prefix for names.
@@ -85,7 +95,8 @@ impl Trial {
     }
 
     pub(crate) async fn uptime(&self) -> Result<Uptime, Breach> {
-        let name = LockName::new(self.fresh_prefix()).expect("a prefix is neither empty nor too long");
+        let name =
+            LockName::new(self.fresh_prefix()).expect("a prefix is neither empty nor too long");
         answered("uptime", self.node.uptime(&name)).await
     }
 
@@ -95,7 +106,8 @@ impl Trial {
 
     /// Returns the listed locks that match the pattern, ordered by name and without duplicates.
     pub(crate) async fn listed(&self, pattern: &str) -> Result<Vec<Listed>, Breach> {
-        let search = Search::matching(pattern).expect("a clause's patterns are neither empty nor too long");
+        let search =
+            Search::matching(pattern).expect("a clause's patterns are neither empty nor too long");
         let (mut found, mut from) = (BTreeMap::new(), String::new());
         loop {
             let page = answered("list", self.node.list(&search, &from)).await?;
@@ -115,21 +127,30 @@ impl Trial {
         self.is_interrupted.load(Ordering::SeqCst)
     }
 
-    /// Releases everything that the clause took. Ignores errors, because the result of the clause is already
-    /// known.
+    /// Releases everything that the clause took. Ignores errors, because the result of the clause
+    /// is already known.
     pub(crate) async fn clean_up(&self) {
-        let owners = std::mem::take(&mut *self.owners.lock().unwrap_or_else(PoisonError::into_inner));
+        let owners =
+            std::mem::take(&mut *self.owners.lock().unwrap_or_else(PoisonError::into_inner));
         let mut task = tokio::task::JoinSet::new();
         let node = Arc::clone(&self.node);
         task.spawn(async move {
-            join_all(owners.iter().map(|(name, token)| node.release(name, token, Succession::HandOver))).await
+            join_all(
+                owners
+                    .iter()
+                    .map(|(name, token)| node.release(name, token, Succession::HandOver)),
+            )
+            .await
         });
         let _ = timeout(CLEAN_UP_DEADLINE, task.join_next()).await;
     }
 
     /// Has [`clean_up`](Self::clean_up) release this token.
     fn remember(&self, name: LockName, token: Token) {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner).push((name, token));
+        self.owners
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((name, token));
     }
 }
 
@@ -138,12 +159,17 @@ async fn answered<T>(request: impl Display, answer: Answer<'_, T>) -> Result<T, 
     match timeout(ANSWER_DEADLINE, answer).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(fault)) => {
-            let actual = format!("the fault {:?}, applied: {:?}: {fault}", fault.kind(), fault.applied());
+            let actual = format!(
+                "the fault {:?}, applied: {:?}: {fault}",
+                fault.kind(),
+                fault.applied()
+            );
             Err(Breach::new(format!("an answer to {request}"), actual))
         }
-        Err(_) => {
-            Err(Breach::new(format!("an answer to {request}"), format!("none within {ANSWER_DEADLINE:?}")))
-        }
+        Err(_) => Err(Breach::new(
+            format!("an answer to {request}"),
+            format!("none within {ANSWER_DEADLINE:?}"),
+        )),
     }
 }
 

@@ -25,7 +25,9 @@ async fn the_memory_node_keeps_the_contract_on_a_single_thread() {
 #[tokio::test]
 async fn the_sqlite_node_keeps_the_contract_on_a_single_thread() {
     let directory = tempfile::tempdir().unwrap();
-    check(Arc::new(SqliteNode::new(directory.path().join("leases")))).await.assert_ok();
+    check(Arc::new(SqliteNode::new(directory.path().join("leases"))))
+        .await
+        .assert_ok();
 }
 
 #[tokio::test]
@@ -63,7 +65,10 @@ async fn the_redis_node_keeps_the_contract_and_the_suite_leaves_only_short_lived
     let report = check(Arc::new(node)).await;
     for key in server.keys() {
         let left = server.command(&["PTTL", &key]).int();
-        assert!(key.ends_with(":fence") && (0..=60_000).contains(&left), "{key}: {left} ms");
+        assert!(
+            key.ends_with(":fence") && (0..=60_000).contains(&left),
+            "{key}: {left} ms"
+        );
     }
     report.assert_ok();
 }
@@ -82,13 +87,19 @@ async fn the_sqlite_node_keeps_the_contract_under_two_suites_at_the_same_time() 
 async fn two_nodes_have_the_same_identity_exactly_if_they_share_a_store() {
     let (server, other_server) = (RedisServer::start(), RedisServer::start());
     let directory = tempfile::tempdir().unwrap();
-    let (file, other_file) = (directory.path().join("leases"), directory.path().join("others"));
+    let (file, other_file) = (
+        directory.path().join("leases"),
+        directory.path().join("others"),
+    );
     let memory = MemoryNode::new();
     let redis = |url: &str| -> Box<dyn Node> { Box::new(RedisNode::open(url).unwrap()) };
     let stores: [Vec<Box<dyn Node>>; 6] = [
         vec![redis(&server.url()), redis(&server.unix_url())],
         vec![redis(&other_server.url())],
-        vec![Box::new(SqliteNode::new(&file)), Box::new(SqliteNode::new(&file))],
+        vec![
+            Box::new(SqliteNode::new(&file)),
+            Box::new(SqliteNode::new(&file)),
+        ],
         vec![Box::new(SqliteNode::new(&other_file))],
         vec![Box::new(memory.clone()), Box::new(memory)],
         vec![Box::new(MemoryNode::new())],

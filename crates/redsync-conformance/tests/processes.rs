@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use redsync::inspect::Holder;
 use redsync::node::{
-    Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Released, Round, SqliteNode, Succession,
-    Ticket,
+    Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Released, Round, SqliteNode,
+    Succession, Ticket,
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Token};
@@ -41,17 +41,29 @@ impl Process {
         let (client, listener) = (ClientId::random(), Arc::new(Grants(sender)));
         let weak: Weak<dyn Listener> = Arc::<Grants>::downgrade(&listener);
         node.listen(&client, weak);
-        Self { node: Box::new(node), client, _listener: listener, grants }
+        Self {
+            node: Box::new(node),
+            client,
+            _listener: listener,
+            grants,
+        }
     }
 
     async fn enters(&self, token: &str, ticket: u64) -> Placed {
         let place = Place::new(claim(token), Ticket::from_micros(ticket), Round::new(7));
-        self.node.enter(&self.client, &[place]).await.unwrap().places[0]
+        self.node
+            .enter(&self.client, &[place])
+            .await
+            .unwrap()
+            .places[0]
     }
 
     async fn releases(&self, token: &str) -> Released {
         let claim = claim(token);
-        self.node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap()
+        self.node
+            .release(&claim.name, &claim.token, Succession::HandOver)
+            .await
+            .unwrap()
     }
 
     async fn holder(&self) -> Option<String> {
@@ -62,7 +74,11 @@ impl Process {
 
 fn claim(token: &str) -> Claim {
     let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
-    Claim::new(LockName::new("shared").unwrap(), Token::from_text(token).unwrap(), expiry)
+    Claim::new(
+        LockName::new("shared").unwrap(),
+        Token::from_text(token).unwrap(),
+        expiry,
+    )
 }
 
 async fn two_processes_share_the_queue([first, second]: [Process; 2]) {
@@ -78,8 +94,10 @@ async fn two_processes_share_the_queue([first, second]: [Process; 2]) {
 #[tokio::test]
 async fn two_processes_share_the_queue_on_a_redis_server() {
     let server = RedisServer::start();
-    two_processes_share_the_queue([(); 2].map(|()| Process::with(RedisNode::open(&server.url()).unwrap())))
-        .await;
+    two_processes_share_the_queue(
+        [(); 2].map(|()| Process::with(RedisNode::open(&server.url()).unwrap())),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -94,15 +112,21 @@ async fn two_processes_share_the_queue_in_an_sqlite_file() {
 #[tokio::test]
 async fn a_redis_server_pushes_the_grant_to_the_waiting_process() {
     let server = RedisServer::start();
-    let [releasing, mut waiting] = [(); 2].map(|()| Process::with(RedisNode::open(&server.url()).unwrap()));
+    let [releasing, mut waiting] =
+        [(); 2].map(|()| Process::with(RedisNode::open(&server.url()).unwrap()));
     releasing.enters("holder", 1).await;
     waiting.enters("waiter", 10).await;
 
     releasing.releases("holder").await;
 
-    let grant =
-        timeout(DEADLINE, waiting.grants.recv()).await.expect("the waiter receives the push").unwrap();
-    assert_eq!(grant, Grant::new(claim("waiter").name, claim("waiter").token, Round::new(7)));
+    let grant = timeout(DEADLINE, waiting.grants.recv())
+        .await
+        .expect("the waiter receives the push")
+        .unwrap();
+    assert_eq!(
+        grant,
+        Grant::new(claim("waiter").name, claim("waiter").token, Round::new(7))
+    );
     assert!(waiting.grants.is_empty() && releasing.grants.is_empty());
 }
 
@@ -129,7 +153,10 @@ async fn a_redis_server_skips_waiters_whose_process_has_ended() {
     releasing.releases("holder").await;
 
     assert_eq!(releasing.holder().await.as_deref(), Some("waiter"));
-    timeout(DEADLINE, waiting.grants.recv()).await.expect("the waiter receives the push").unwrap();
+    timeout(DEADLINE, waiting.grants.recv())
+        .await
+        .expect("the waiter receives the push")
+        .unwrap();
 }
 
 const DEADLINE: Duration = Duration::from_secs(10);

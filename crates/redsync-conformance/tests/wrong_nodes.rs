@@ -1,4 +1,5 @@
-//! Nodes with a defect must break the clauses about it. A suite that cannot fail is a defect itself.
+//! Nodes with a defect must break the clauses about it. A suite that cannot fail is a defect
+//! itself.
 
 mod wrong_node;
 
@@ -14,7 +15,8 @@ use tokio::runtime::Runtime;
 
 use self::wrong_node::{Defect, WrongNode};
 
-/// Each test checks one defect and the clauses that it must break: `only` these, or `at_least` these.
+/// Each test checks one defect and the clauses that it must break: `only` these, or `at_least`
+/// these.
 macro_rules! defects {
     ($($test:ident: $defect:ident breaks $extent:ident [$($clause:ident),* $(,)?],)*) => {
         const DEFECTS: &[(Defect, &[&str])] = &[$((Defect::$defect, &[$(stringify!($clause)),*])),*];
@@ -725,8 +727,11 @@ defects! {
 #[ignore = "needs all clauses for all defects: scripts/soak"]
 fn every_clause_fails_for_a_defect() {
     let broken: BTreeSet<&str> = BROKEN.values().flatten().copied().collect();
-    let never: Vec<&str> =
-        clauses().iter().map(|clause| clause.name).filter(|clause| !broken.contains(clause)).collect();
+    let never: Vec<&str> = clauses()
+        .iter()
+        .map(|clause| clause.name)
+        .filter(|clause| !broken.contains(clause))
+        .collect();
     assert_eq!(never, Vec::<&str>::new());
 }
 
@@ -734,7 +739,9 @@ fn every_clause_fails_for_a_defect() {
 fn every_clause_appears_once_in_the_report() {
     for defect in [Defect::OneQueuePerToken, Defect::Faults] {
         let report = &report_of(defect);
-        let mut reported: Vec<&str> = broken_by(report).chain(report.passed().iter().copied()).collect();
+        let mut reported: Vec<&str> = broken_by(report)
+            .chain(report.passed().iter().copied())
+            .collect();
         let mut clauses: Vec<&str> = clauses().iter().map(|clause| clause.name).collect();
         reported.sort_unstable();
         clauses.sort_unstable();
@@ -743,10 +750,12 @@ fn every_clause_appears_once_in_the_report() {
 }
 
 #[test]
-#[should_panic(expected = "wrong:OneQueuePerToken breaks 1 of 158 clauses of the node contract:
+#[should_panic(
+    expected = "wrong:OneQueuePerToken breaks 1 of 158 clauses of the node contract:
 
   one_token_can_wait_for_several_locks
-    expected  inspect of ")]
+    expected  inspect of "
+)]
 fn assert_ok_panics_with_the_broken_clauses() {
     report_of(Defect::OneQueuePerToken).assert_ok();
 }
@@ -754,7 +763,10 @@ fn assert_ok_panics_with_the_broken_clauses() {
 #[test]
 fn the_report_of_a_correct_node_is_one_line() {
     let text = report_of(Defect::RoundsExpiriesUpToSeconds).to_string();
-    assert_eq!(text, "wrong:RoundsExpiriesUpToSeconds keeps all 158 clauses of the node contract");
+    assert_eq!(
+        text,
+        "wrong:RoundsExpiriesUpToSeconds keeps all 158 clauses of the node contract"
+    );
 }
 
 #[tokio::test]
@@ -768,16 +780,26 @@ async fn a_failing_node_breaks_a_clause_with_its_fault() {
 // The clock is paused. It advances when every task waits.
 #[tokio::test(start_paused = true)]
 async fn a_hung_node_breaks_a_clause_with_a_timeout() {
-    assert_eq!(actual_result_of_the_first_clause(Defect::Hangs).await, "none within 20s");
+    assert_eq!(
+        actual_result_of_the_first_clause(Defect::Hangs).await,
+        "none within 20s"
+    );
 }
 
 #[tokio::test]
 async fn a_panicking_node_breaks_a_clause_with_its_message() {
-    assert_eq!(actual_result_of_the_first_clause(Defect::Panics).await, "a panic: a defect of this node");
+    assert_eq!(
+        actual_result_of_the_first_clause(Defect::Panics).await,
+        "a panic: a defect of this node"
+    );
 }
 
 async fn actual_result_of_the_first_clause(defect: Defect) -> String {
-    clauses()[0].check(Arc::new(WrongNode::new(defect))).await.unwrap_err().actual
+    clauses()[0]
+        .check(Arc::new(WrongNode::new(defect)))
+        .await
+        .unwrap_err()
+        .actual
 }
 
 fn only(defect: Defect, expected: &[&str]) {
@@ -785,30 +807,43 @@ fn only(defect: Defect, expected: &[&str]) {
 }
 
 fn at_least(defect: Defect, expected: &[&str]) {
-    let missed: Vec<_> = expected.iter().filter(|clause| !BROKEN[&defect].contains(clause)).collect();
+    let missed: Vec<_> = expected
+        .iter()
+        .filter(|clause| !BROKEN[&defect].contains(clause))
+        .collect();
     assert!(missed.is_empty(), "not broken, but should be: {missed:?}");
 }
 
 fn report_of(defect: Defect) -> Report {
-    Runtime::new().expect("a runtime starts").block_on(check(Arc::new(WrongNode::new(defect))))
+    Runtime::new()
+        .expect("a runtime starts")
+        .block_on(check(Arc::new(WrongNode::new(defect))))
 }
 
 fn broken_by(report: &Report) -> impl Iterator<Item = &'static str> {
     report.failures().iter().map(|failure| failure.clause)
 }
 
-/// The clauses that each defect breaks: of those that must notice it, or under `scripts/soak` of all. Checks
-/// several defects at a time, because a clause mostly waits.
+/// The clauses that each defect breaks: of those that must notice it, or under `scripts/soak` of
+/// all. Checks several defects at a time, because a clause mostly waits.
 static BROKEN: LazyLock<HashMap<Defect, Vec<&str>>> = LazyLock::new(|| {
     let broken = DEFECTS.iter().map(|&(defect, expected)| async move {
         let (node, all) = (Arc::new(WrongNode::new(defect)), clauses());
-        let chosen = all
-            .iter()
-            .filter(|clause| repetitions(expected.is_empty() || expected.contains(&clause.name), true));
+        let chosen = all.iter().filter(|clause| {
+            repetitions(expected.is_empty() || expected.contains(&clause.name), true)
+        });
         let verdicts = join_all(chosen.map(|clause| clause.check(node.clone()))).await;
-        (defect, verdicts.into_iter().filter_map(|verdict| Some(verdict.err()?.clause)).collect())
+        (
+            defect,
+            verdicts
+                .into_iter()
+                .filter_map(|verdict| Some(verdict.err()?.clause))
+                .collect(),
+        )
     });
-    Runtime::new()
-        .expect("a runtime starts")
-        .block_on(stream::iter(broken).buffer_unordered(repetitions(64, 12)).collect())
+    Runtime::new().expect("a runtime starts").block_on(
+        stream::iter(broken)
+            .buffer_unordered(repetitions(64, 12))
+            .collect(),
+    )
 });

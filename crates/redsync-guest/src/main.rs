@@ -1,12 +1,12 @@
 //! One process that uses the library, for tests that run it on another system:
 //! `redsync-guest URL EXPIRY_IN_MILLISECONDS`.
 //!
-//! It connects and prints `ready`. Then it answers each line of its input with one line. All requests concern
-//! one lock, named `lock`. At the end of its input, it exits without a release.
+//! It connects and prints `ready`. Then it answers each line of its input with one line. All
+//! requests concern one lock, named `lock`. At the end of its input, it exits without a release.
 //!
-//! The request `return` makes `main` return instead, while a task holds the lock and its thread works until
-//! the next line. With `return fork`, two children exit after that thread, and the program goes on until one
-//! more line.
+//! The request `return` makes `main` return instead, while a task holds the lock and its thread
+//! works until the next line. With `return fork`, two children exit after that thread, and the
+//! program goes on until one more line.
 
 use std::error::Error;
 use std::future::pending;
@@ -37,10 +37,17 @@ fn runtime() -> io::Result<Runtime> {
 /// Answers requests until `return`. Returns whether the program is to fork.
 async fn serve(url: &str, expiry: &str) -> Result<bool, Box<dyn Error>> {
     let redsync = Redsync::connect([url]).await?;
-    // An emulator translates code when it first runs, so the first request needs more than the default
-    // time-out.
-    let mutex = redsync.mutex("lock").expiry(Duration::from_millis(expiry.parse()?)).timeout_factor(0.3);
-    let mut guest = Guest { redsync, mutex, guard: None };
+    // An emulator translates code when it first runs, so the first request needs more than the
+    // default time-out.
+    let mutex = redsync
+        .mutex("lock")
+        .expiry(Duration::from_millis(expiry.parse()?))
+        .timeout_factor(0.3);
+    let mut guest = Guest {
+        redsync,
+        mutex,
+        guard: None,
+    };
     println!("ready");
     while let Some(request) = spawn_blocking(|| io::stdin().lines().next()).await? {
         let request = request?;
@@ -54,7 +61,13 @@ async fn serve(url: &str, expiry: &str) -> Result<bool, Box<dyn Error>> {
             spawn_blocking(|| ()).await?;
             return Ok(!rest.is_empty());
         }
-        println!("{}", guest.answer(&request).await.unwrap_or_else(|error| format!("error: {error}")));
+        println!(
+            "{}",
+            guest
+                .answer(&request)
+                .await
+                .unwrap_or_else(|error| format!("error: {error}"))
+        );
     }
     process::exit(0)
 }
@@ -69,8 +82,8 @@ async fn hold_in_a_task(mutex: Mutex) -> Result<(), Box<dyn Error>> {
 #[cfg(unix)]
 #[expect(unsafe_code, reason = "this tests a fork")]
 fn fork_twice(url: &str) -> Result<(), Box<dyn Error>> {
-    // SAFETY: these are the signatures of POSIX. The other threads are idle, and the C library keeps its
-    // allocator usable in a child.
+    // SAFETY: these are the signatures of POSIX. The other threads are idle, and the C library
+    // keeps its allocator usable in a child.
     unsafe extern "C" {
         safe fn fork() -> i32;
         safe fn wait(status: &mut i32) -> i32;
@@ -79,7 +92,8 @@ fn fork_twice(url: &str) -> Result<(), Box<dyn Error>> {
     for (locks, status) in [false, true].into_iter().zip(&mut statuses) {
         match fork() {
             0 if locks => {
-                let child = async { hold_in_a_task(Redsync::connect(url).await?.mutex("child")).await };
+                let child =
+                    async { hold_in_a_task(Redsync::connect(url).await?.mutex("child")).await };
                 return runtime()?.block_on(child);
             }
             0 => return Ok(()),
@@ -108,7 +122,12 @@ impl Guest {
             ("adopt", lease) => self.keep(self.mutex.adopt(&lease.parse()?).await?),
             ("token", _) => self.guard()?.token().to_string(),
             ("valid", _) => self.guard()?.is_valid().to_string(),
-            ("waiters", _) => self.redsync.inspect(self.mutex.name()).await?.waiting().to_string(),
+            ("waiters", _) => self
+                .redsync
+                .inspect(self.mutex.name())
+                .await?
+                .waiting()
+                .to_string(),
             ("await-loss", _) => {
                 self.guard()?.lost().await;
                 "lost".into()
@@ -120,7 +139,8 @@ impl Guest {
             ("hand-on", _) => self.guard.take().ok_or(NO_GUARD)?.into_lease().to_string(),
             ("panic", _) => {
                 let mutex = self.mutex.clone();
-                let work = async move { mutex.run(async { panic!("the test asked for this") }).await };
+                let work =
+                    async move { mutex.run(async { panic!("the test asked for this") }).await };
                 match tokio::spawn(work).await {
                     Ok(ended) => ended?,
                     Err(_) => "unwound".into(),

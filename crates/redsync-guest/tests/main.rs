@@ -1,7 +1,8 @@
-//! The library on another system. The tests run on this system, start the servers, and drive processes of
-//! `redsync-guest`.
+//! The library on another system. The tests run on this system, start the servers, and drive
+//! processes of `redsync-guest`.
 //!
-//! Without these variables, the guest is built for this system too. `scripts/platforms run` sets them.
+//! Without these variables, the guest is built for this system too. `scripts/platforms run` sets
+//! them.
 //!
 //! | variable | value |
 //! | --- | --- |

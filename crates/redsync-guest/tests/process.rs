@@ -38,13 +38,24 @@ impl Process {
 
     #[track_caller]
     fn start(mut command: Command, url: &str, expiry: Duration) -> Self {
-        command.arg(url).arg(expiry.as_millis().to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(url)
+            .arg(expiry.as_millis().to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         // Under emulation, a backtrace takes many seconds.
         command.env("RUST_BACKTRACE", "0");
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, answers) = mpsc::channel();
-        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        thread::spawn(move || {
+            output
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
+        });
         let process = Self { child, answers };
         assert_eq!(process.answer(), "ready");
         process
@@ -62,14 +73,23 @@ impl Process {
         self.send("lock");
         let began = Instant::now();
         while holder.ask("waiters") != "1" {
-            assert!(began.elapsed() < DEADLINE, "the waiter did not join the queue");
+            assert!(
+                began.elapsed() < DEADLINE,
+                "the waiter did not join the queue"
+            );
         }
-        assert_eq!(self.answers.try_recv().ok(), None, "the waiter did not wait");
+        assert_eq!(
+            self.answers.try_recv().ok(),
+            None,
+            "the waiter did not wait"
+        );
     }
 
     #[track_caller]
     pub(crate) fn answer(&self) -> String {
-        self.answers.recv_timeout(DEADLINE).expect("the process answers")
+        self.answers
+            .recv_timeout(DEADLINE)
+            .expect("the process answers")
     }
 
     /// Sends a line, and returns whether the process then exits with success.
@@ -93,8 +113,8 @@ impl Drop for Process {
 
 /// An expiry that a test can outlast.
 pub(crate) const SHORT: Duration = Duration::from_secs(3);
-/// A waiter asks again every expiry/3. With this expiry, only a push reaches it before the deadline of an
-/// answer.
+/// A waiter asks again every expiry/3. With this expiry, only a push reaches it before the deadline
+/// of an answer.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 const DEADLINE: Duration = Duration::from_secs(30);
 const HOST_PROGRAM: &str = env!("CARGO_BIN_EXE_redsync-guest");

@@ -55,15 +55,26 @@ fn a_guard_is_lost_on_time_while_the_server_hangs() {
 
     assert_eq!(guest.ask("await-loss"), "lost");
     // The second is for a busy machine to pass the answer on.
-    assert!(paused.elapsed() < SHORT + Duration::from_secs(1), "late: {:?}", paused.elapsed());
-    assert!(asked.elapsed() > SHORT * 9 / 10, "early: {:?}", asked.elapsed());
+    assert!(
+        paused.elapsed() < SHORT + Duration::from_secs(1),
+        "late: {:?}",
+        paused.elapsed()
+    );
+    assert!(
+        asked.elapsed() > SHORT * 9 / 10,
+        "early: {:?}",
+        asked.elapsed()
+    );
     assert_eq!(guest.ask("valid"), "false");
 }
 
 #[test]
 fn a_release_hands_the_lock_over_to_the_host_and_back() {
     let server = RedisServer::start();
-    let (mut holder, mut waiter) = (Process::guest(&server.url(), LONG), Process::host(&server.url(), LONG));
+    let (mut holder, mut waiter) = (
+        Process::guest(&server.url(), LONG),
+        Process::host(&server.url(), LONG),
+    );
     assert_eq!(holder.ask("try"), "held");
 
     for _ in 0..2 {
@@ -79,7 +90,10 @@ fn a_release_hands_the_lock_over_to_the_host_and_back() {
 #[test]
 fn a_lease_passes_to_the_host_and_back() {
     let server = RedisServer::start();
-    let (mut guest, mut host) = (Process::guest(&server.url(), LONG), Process::host(&server.url(), LONG));
+    let (mut guest, mut host) = (
+        Process::guest(&server.url(), LONG),
+        Process::host(&server.url(), LONG),
+    );
     assert_eq!(guest.ask("try"), "held");
     let token = guest.ask("token");
 
@@ -111,7 +125,9 @@ fn the_lock_of_a_task_is_released_at_the_exit_and_not_before() {
     assert!(server.get("lock").is_some());
 
     assert!(guest.exits());
-    wait_until("the lock is released", SHORT, || server.get("lock").is_none());
+    wait_until("the lock is released", SHORT, || {
+        server.get("lock").is_none()
+    });
 }
 
 #[test]
@@ -122,7 +138,12 @@ fn the_exit_of_a_forked_child_releases_its_own_lock_and_not_its_parents() {
 
     assert_eq!(parent.ask(""), "[0, 0]");
 
-    assert_eq!((server.get("lock").is_some(), server.get("child")), (true, None));
+    assert_eq!(
+        (server.get("lock").is_some(), server.get("child")),
+        (true, None)
+    );
     assert!(parent.exits());
-    wait_until("the lock is released", SHORT, || server.get("lock").is_none());
+    wait_until("the lock is released", SHORT, || {
+        server.get("lock").is_none()
+    });
 }

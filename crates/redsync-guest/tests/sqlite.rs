@@ -14,7 +14,12 @@ fn the_store_is_the_file_that_the_url_names() {
 
     assert_eq!(Process::guest(&store.url(), LONG).ask("try"), "held");
 
-    assert!(store.file().is_file(), "{} made no {}", store.url(), store.file().display());
+    assert!(
+        store.file().is_file(),
+        "{} made no {}",
+        store.url(),
+        store.file().display()
+    );
 }
 
 #[test]
@@ -51,14 +56,21 @@ fn a_release_hands_the_lock_to_a_waiting_process() {
 #[test]
 fn the_lock_of_a_killed_process_lasts_until_its_expiry() {
     let store = Store::new();
-    let (mut holder, mut next) = (Process::guest(&store.url(), SHORT), Process::guest(&store.url(), SHORT));
+    let (mut holder, mut next) = (
+        Process::guest(&store.url(), SHORT),
+        Process::guest(&store.url(), SHORT),
+    );
     let asked = Instant::now();
     assert_eq!(holder.ask("try"), "held");
 
     drop(holder);
 
     assert_eq!(next.ask("lock"), "held");
-    assert!(asked.elapsed() > SHORT * 9 / 10, "early: {:?}", asked.elapsed());
+    assert!(
+        asked.elapsed() > SHORT * 9 / 10,
+        "early: {:?}",
+        asked.elapsed()
+    );
 }
 
 struct Store(TempDir);
@@ -75,9 +87,17 @@ impl Store {
     /// `sqlite:///PATH`, or `sqlite:///DRIVE:/PATH` for Windows.
     fn url(&self) -> String {
         let path = match env::var_os("REDSYNC_TEST_DRIVE") {
-            Some(drive) => PathBuf::from(drive).join(self.file().strip_prefix(env::temp_dir()).unwrap()),
+            Some(drive) => {
+                PathBuf::from(drive).join(self.file().strip_prefix(env::temp_dir()).unwrap())
+            }
             None => self.file(),
         };
-        format!("sqlite:///{}", path.to_str().unwrap().replace('\\', "/").trim_start_matches('/'))
+        format!(
+            "sqlite:///{}",
+            path.to_str()
+                .unwrap()
+                .replace('\\', "/")
+                .trim_start_matches('/')
+        )
     }
 }

@@ -1,11 +1,11 @@
 //! Grants that count once the replicas have them.
 //!
-//! A client can let `WAIT` tell it how many replicas have a write. `WAIT` looks at the last write of its own
-//! connection. A release may grant the lease to a waiter, which has written nothing since. Its `WAIT` would
-//! be answered for an older write. So the waiter writes something first.
+//! A client can let `WAIT` tell it how many replicas have a write. `WAIT` looks at the last write
+//! of its own connection. A release may grant the lease to a waiter, which has written nothing
+//! since. Its `WAIT` would be answered for an older write. So the waiter writes something first.
 //!
-//! There is one primary with two replicas, two clients, and one failover. There is no time: the lease of a
-//! client that does not hold the lock may expire at any moment.
+//! There is one primary with two replicas, two clients, and one failover. There is no time: the
+//! lease of a client that does not hold the lock may expire at any moment.
 
 use stateright::{Model, Path, Property};
 
@@ -61,7 +61,10 @@ pub(crate) enum Step {
 
 impl State {
     fn holders(&self) -> usize {
-        self.clients.iter().filter(|client| client.stage == Stage::Holds).count()
+        self.clients
+            .iter()
+            .filter(|client| client.stage == Stage::Holds)
+            .count()
     }
 }
 
@@ -74,7 +77,11 @@ impl Acknowledgement {
     }
 
     fn is_acknowledged(self, client: Client) -> bool {
-        let needed = if self.keeps(Rule::AllReplicasAcknowledge) { 2 } else { 1 };
+        let needed = if self.keeps(Rule::AllReplicasAcknowledge) {
+            2
+        } else {
+            1
+        };
         client.copied.iter().filter(|is_copied| **is_copied).count() >= needed
     }
 
@@ -107,7 +114,9 @@ impl Model for Acknowledgement {
         for (number, client) in state.clients.iter().enumerate() {
             match client.stage {
                 Stage::Idle | Stage::Waits => steps.push(Step::Ask(number)),
-                Stage::Granted if self.is_acknowledged(*client) => steps.push(Step::Acknowledge(number)),
+                Stage::Granted if self.is_acknowledged(*client) => {
+                    steps.push(Step::Acknowledge(number))
+                }
                 Stage::Granted => {}
                 Stage::Holds => steps.push(Step::Release(number)),
             }
@@ -123,25 +132,40 @@ impl Model for Acknowledgement {
         match step {
             Step::Ask(client) => {
                 let is_free = state.lease.is_none_or(|holder| holder == client);
-                let stage = if is_free { Stage::Granted } else { Stage::Waits };
+                let stage = if is_free {
+                    Stage::Granted
+                } else {
+                    Stage::Waits
+                };
                 state.lease = state.lease.or(Some(client));
-                state.clients[client] = Client { stage, copied: [false; 2] };
+                state.clients[client] = Client {
+                    stage,
+                    copied: [false; 2],
+                };
             }
             Step::Acknowledge(client) => state.clients[client].stage = Stage::Holds,
             Step::Release(client) => self.release(&mut state, client),
             Step::Expire => {
-                let is_kept =
-                    |holder: &usize| matches!(state.clients[*holder].stage, Stage::Granted | Stage::Holds);
+                let is_kept = |holder: &usize| {
+                    matches!(state.clients[*holder].stage, Stage::Granted | Stage::Holds)
+                };
                 state.lease = state.lease.filter(is_kept);
             }
             Step::CatchUp(replica) => {
                 state.replicas[replica] = state.lease;
-                state.clients.iter_mut().for_each(|client| client.copied[replica] = true);
+                state
+                    .clients
+                    .iter_mut()
+                    .for_each(|client| client.copied[replica] = true);
             }
             Step::Promote(replica) => {
                 (state.lease, state.has_failed_over) = (state.replicas[replica], true);
                 // Their connections end. A holder trusts its lease for a while.
-                for client in state.clients.iter_mut().filter(|client| client.stage != Stage::Holds) {
+                for client in state
+                    .clients
+                    .iter_mut()
+                    .filter(|client| client.stage != Stage::Holds)
+                {
                     *client = Client::default();
                 }
             }
@@ -152,7 +176,9 @@ impl Model for Acknowledgement {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             // SAFETY: mutual exclusion.
-            Property::always("one client holds at a time", |_, state: &State| state.holders() <= 1),
+            Property::always("one client holds at a time", |_, state: &State| {
+                state.holders() <= 1
+            }),
             Property::sometimes("holds after the failover", |_, state: &State| {
                 state.has_failed_over && state.holders() == 1
             }),
@@ -166,7 +192,10 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |step: Step| match step {
         Step::Ask(client) => format!("{} asks for the lease", name(client)),
         Step::Acknowledge(client) => {
-            format!("WAIT tells {} that enough replicas have its last write: it holds", name(client))
+            format!(
+                "WAIT tells {} that enough replicas have its last write: it holds",
+                name(client)
+            )
         }
         Step::Release(client) => format!("{} releases the lease; a waiter gets it", name(client)),
         Step::Expire => "the lease expires".to_owned(),

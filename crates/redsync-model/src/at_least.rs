@@ -1,8 +1,8 @@
 //! A lock that stays closed after an early release: `hold_at_least`.
 //!
-//! Three callers start the same short job. The first one releases the lock early. Until its shortest hold is
-//! over, no other caller gets the lock, even if the node restarts without its data. The lock is on one node,
-//! with a queue: the other models check majorities.
+//! Three callers start the same short job. The first one releases the lock early. Until its
+//! shortest hold is over, no other caller gets the lock, even if the node restarts without its
+//! data. The lock is on one node, with a queue: the other models check majorities.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ pub(crate) enum Step {
 
 impl AtLeast {
     pub(crate) const NAME: &str = "at-least";
-    pub(crate) const WORDS: &str = "three callers of a short job; each keeps the lock closed for a while";
+    pub(crate) const WORDS: &str =
+        "three callers of a short job; each keeps the lock closed for a while";
 
     /// From when the node grants a lock again that its holder got at `since` and releases `now`.
     fn reopens(self, since: u8, now: u8) -> u8 {
@@ -85,7 +86,9 @@ impl AtLeast {
             Some(Rule::QuarantinesCoverClosedLocks) => EXPIRY,
             _ => AT_LEAST.max(EXPIRY),
         };
-        let wait = time::quarantine(longest).wait(Duration::ZERO, Duration::ZERO).unwrap_or_default();
+        let wait = time::quarantine(longest)
+            .wait(Duration::ZERO, Duration::ZERO)
+            .unwrap_or_default();
         (wait.as_millis() / TICK.as_millis()) as u8
     }
 }
@@ -111,7 +114,10 @@ impl State {
     /// The waiter that the node grants the lock to now.
     fn next(&self) -> Option<usize> {
         let is_free = self.worker().is_none() && self.free_from <= self.now;
-        self.callers.iter().position(|caller| *caller == Caller::Waits).filter(|_| is_free)
+        self.callers
+            .iter()
+            .position(|caller| *caller == Caller::Waits)
+            .filter(|_| is_free)
     }
 }
 
@@ -163,15 +169,27 @@ impl Model for AtLeast {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             // Callers get the lock in the order of their numbers.
-            Property::always("nobody gets a lock before its shortest hold is over", |_, state: &State| {
-                state.starts().windows(2).all(|pair| pair[1] >= pair[0] + AT_LEAST)
-            }),
+            Property::always(
+                "nobody gets a lock before its shortest hold is over",
+                |_, state: &State| {
+                    state
+                        .starts()
+                        .windows(2)
+                        .all(|pair| pair[1] >= pair[0] + AT_LEAST)
+                },
+            ),
             Property::always("everybody gets the lock in the end", |_, state: &State| {
                 state.now < LAST || !state.callers.contains(&Caller::Waits)
             }),
-            Property::sometimes("a waiter gets the lock when the hold ends", |_, state: &State| {
-                state.starts().windows(2).any(|pair| pair[1] == pair[0] + AT_LEAST)
-            }),
+            Property::sometimes(
+                "a waiter gets the lock when the hold ends",
+                |_, state: &State| {
+                    state
+                        .starts()
+                        .windows(2)
+                        .any(|pair| pair[1] == pair[0] + AT_LEAST)
+                },
+            ),
         ]
     }
 }

@@ -49,15 +49,36 @@ impl Checked {
 
 /// The names of all worlds, or of those that take some seconds at most.
 pub fn configurations(is_quick: bool) -> Vec<&'static str> {
-    let worlds = catalogue::all().into_iter().map(|world| (world.name, world.is_quick));
-    let deployments = failover::all().into_iter().map(|deployment| (deployment.name, deployment.is_quick));
+    let worlds = catalogue::all()
+        .into_iter()
+        .map(|world| (world.name, world.is_quick));
+    let deployments = failover::all()
+        .into_iter()
+        .map(|deployment| (deployment.name, deployment.is_quick));
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
-    let others = [Restart::NAME, Acknowledgement::NAME, Several::NAME, Tries::NAME, AtLeast::NAME]
-        .map(|name| (name, true));
-    let semaphores = semaphore::ALL.into_iter().map(|semaphore| (semaphore.name, semaphore.is_quick));
-    let schedules = schedule::ALL.into_iter().map(|schedule| (schedule.name, true));
-    let all = worlds.chain(deployments).chain(others).chain(semaphores).chain(jobs).chain(schedules);
-    all.filter(|(_, is_short)| *is_short || !is_quick).map(|(name, _)| name).collect()
+    let others = [
+        Restart::NAME,
+        Acknowledgement::NAME,
+        Several::NAME,
+        Tries::NAME,
+        AtLeast::NAME,
+    ]
+    .map(|name| (name, true));
+    let semaphores = semaphore::ALL
+        .into_iter()
+        .map(|semaphore| (semaphore.name, semaphore.is_quick));
+    let schedules = schedule::ALL
+        .into_iter()
+        .map(|schedule| (schedule.name, true));
+    let all = worlds
+        .chain(deployments)
+        .chain(others)
+        .chain(semaphores)
+        .chain(jobs)
+        .chain(schedules);
+    all.filter(|(_, is_short)| *is_short || !is_quick)
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// Searches the world of this name. `seed` is for worlds that are searched at random.
@@ -98,7 +119,10 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
 
 /// A model of any kind, as the checker needs it.
 trait Searched:
-    Model<State: Hash + PartialEq + Clone + Send + Sync, Action: PartialEq + Clone> + Clone + Send + Sync
+    Model<State: Hash + PartialEq + Clone + Send + Sync, Action: PartialEq + Clone>
+    + Clone
+    + Send
+    + Sync
 {
     /// Its name, and what it is in words.
     fn title(&self) -> (&'static str, &'static str);
@@ -217,12 +241,22 @@ impl Searched for Once {
 
 fn run<W: Searched + 'static>(world: &W, threads: usize, seed: u64) -> Checked {
     let began = Instant::now();
-    let checker = world.clone().checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
+    let checker = world
+        .clone()
+        .checker()
+        .threads(threads)
+        .finish_when(HasDiscoveries::AnyFailures);
     match world.search() {
         Search::Exhaustive => judge(world, &checker.spawn_bfs().join(), began),
-        Search::Depth(depth) => judge(world, &checker.target_max_depth(depth).spawn_bfs().join(), began),
+        Search::Depth(depth) => judge(
+            world,
+            &checker.target_max_depth(depth).spawn_bfs().join(),
+            began,
+        ),
         Search::Random { states } => {
-            let checker = checker.target_state_count(states).spawn_simulation(seed, UniformChooser);
+            let checker = checker
+                .target_state_count(states)
+                .spawn_simulation(seed, UniformChooser);
             judge(world, &checker.join(), began)
         }
     }
@@ -232,7 +266,10 @@ fn judge<W: Searched>(world: &W, checker: &impl Checker<W>, began: Instant) -> C
     let (found, properties) = (checker.discoveries(), world.properties());
     let (mut broken, mut unseen) = (Vec::new(), Vec::new());
     for property in &properties {
-        match (property.expectation.discovery_is_failure(), found.get(property.name)) {
+        match (
+            property.expectation.discovery_is_failure(),
+            found.get(property.name),
+        ) {
             (true, Some(path)) => broken.push((property.name, world.steps(path.clone()))),
             (false, None) => unseen.push(property.name),
             _ => {}

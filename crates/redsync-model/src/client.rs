@@ -1,5 +1,5 @@
-//! A client's state: its attempts, and how far each has come. The leases of an attempt are the library's own
-//! [`Leases`].
+//! A client's state: its attempts, and how far each has come. The leases of an attempt are the
+//! library's own [`Leases`].
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ pub(crate) struct Attempt {
     pub(crate) fence: Option<Fence>,
     /// True if the caller has learned that it lost the lock.
     pub(crate) was_lost: bool,
-    /// True if a request may have come to a node so late that the client had stopped releasing the token.
+    /// True if a request may have come to a node so late that the client had stopped releasing the
+    /// token.
     pub(crate) is_haunted: bool,
 }
 
@@ -58,6 +59,7 @@ impl Client {
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.current().is_some_and(|attempt| attempt.course.phase() == Phase::Waiting)
+        self.current()
+            .is_some_and(|attempt| attempt.course.phase() == Phase::Waiting)
     }
 }

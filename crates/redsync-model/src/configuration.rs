@@ -53,8 +53,8 @@ pub(crate) struct Role {
 /// How often something may go wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Faults {
-    /// How many requests, answers and pushes may be slow: out of order, or on their way for longer than a
-    /// tick. Also how often a client may be too slow to renew its places.
+    /// How many requests, answers and pushes may be slow: out of order, or on their way for longer
+    /// than a tick. Also how often a client may be too slow to renew its places.
     pub(crate) delays: u8,
     pub(crate) breaks: u8,
     pub(crate) crashes: u8,
@@ -129,6 +129,11 @@ impl Role {
 
     /// A client that waits in the queue.
     pub(crate) const fn waits() -> Self {
-        Self { waits: true, asks_first: false, yields: 1, ..Self::tries() }
+        Self {
+            waits: true,
+            asks_first: false,
+            yields: 1,
+            ..Self::tries()
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! What a client does. It drives the library's own [`Leases`]: it registers requests and sends them, passes
-//! in answers and pushes, and does what follows. A mutant passes in something wrong, or skips a call.
+//! What a client does. It drives the library's own [`Leases`]: it registers requests and sends
+//! them, passes in answers and pushes, and does what follows. A mutant passes in something wrong,
+//! or skips a call.
 
 use std::time::Duration;
 
@@ -30,26 +31,48 @@ impl<'a> Driver<'a> {
     /// `client` at its last attempt.
     pub(crate) fn new(world: &'a World, state: &'a mut State, client: u8) -> Self {
         let attempt = (state.client(client).attempts.len() as u8).saturating_sub(1);
-        Self { world, state, client, attempt }
+        Self {
+            world,
+            state,
+            client,
+            attempt,
+        }
     }
 
     pub(crate) fn at(world: &'a World, state: &'a mut State, client: u8, attempt: u8) -> Self {
-        Self { world, state, client, attempt }
+        Self {
+            world,
+            state,
+            client,
+            attempt,
+        }
     }
 
     /// Begins a call, or goes on with it by a new token.
     pub(crate) fn begin(&mut self) {
         let (world, role, now) = (self.world, self.role(), self.now());
-        let agreed = self.state.agreed.iter().filter(|former| !(role.shares && former.shares));
+        let agreed = self
+            .state
+            .agreed
+            .iter()
+            .filter(|former| !(role.shares && former.shares));
         let floor = agreed.map(|former| former.fence).max();
         let ticket = wall_micros(self.state.now, role.offset);
         let client = self.state.client_mut(self.client);
         let call = *client.call.get_or_insert(Call { ticket, floor });
         self.attempt = client.attempts.len() as u8;
-        let last: u16 = if world.keeps(Rule::TokensAreFresh) { self.attempt.into() } else { 0 };
+        let last: u16 = if world.keeps(Rule::TokensAreFresh) {
+            self.attempt.into()
+        } else {
+            0
+        };
         let number = u16::from(self.client) * ATTEMPTS + last;
         let attempt = Attempt {
-            token: if role.shares { Token::shared(number) } else { Token(number) },
+            token: if role.shares {
+                Token::shared(number)
+            } else {
+                Token(number)
+            },
             call,
             leases: world.leases(),
             course: Course::new(world.quorum, role.waits, world.configuration.is_fenced),
@@ -79,7 +102,10 @@ impl<'a> Driver<'a> {
     pub(crate) fn renew(&mut self) {
         let due = self.state.renewable(self.client);
         self.state.client_mut(self.client).due &= !due;
-        self.state.nodes().filter(|node| due & (1 << node) != 0).for_each(|node| self.enter(&[node.into()]));
+        self.state
+            .nodes()
+            .filter(|node| due & (1 << node) != 0)
+            .for_each(|node| self.enter(&[node.into()]));
     }
 
     fn enter(&mut self, nodes: &[usize]) {
@@ -98,7 +124,9 @@ impl<'a> Driver<'a> {
                 Some((self.leases().enter(&minority, term, now), minority))
             }
         };
-        let Some((number, minority)) = yielded else { return };
+        let Some((number, minority)) = yielded else {
+            return;
+        };
         self.state.client_mut(self.client).yields -= 1;
         self.send(minority, number, What::Yield, ticket);
     }
@@ -156,7 +184,9 @@ impl<'a> Driver<'a> {
         let (now, index, uptime) = (self.now(), usize::from(node), self.uptime(node));
         let is_grant = matches!(
             said,
-            Said::Acquired(Acquired::Granted(_)) | Said::Placed(Placed::Granted(_)) | Said::Extended(_)
+            Said::Acquired(Acquired::Granted(_))
+                | Said::Placed(Placed::Granted(_))
+                | Said::Extended(_)
         );
         let number = match is_grant && !self.world.keeps(Rule::BoundsStartBeforeSending) {
             true => self.number(index),
@@ -203,9 +233,17 @@ impl<'a> Driver<'a> {
     }
 
     /// Receives a push: `node` granted `token` the lease, by the place that request `number` set.
-    pub(crate) fn hear_push(&mut self, node: u8, token: Token, number: RequestNumber, fence: Option<Fence>) {
+    pub(crate) fn hear_push(
+        &mut self,
+        node: u8,
+        token: Token,
+        number: RequestNumber,
+        fence: Option<Fence>,
+    ) {
         let mut attempts = self.state.client(self.client).attempts.iter();
-        self.attempt = attempts.rposition(|attempt| attempt.token == token).unwrap_or_default() as u8;
+        self.attempt = attempts
+            .rposition(|attempt| attempt.token == token)
+            .unwrap_or_default() as u8;
         let (now, index) = (self.now(), usize::from(node));
         let is_believed =
             !self.world.configuration.confirms || !self.world.keeps(Rule::ToldGrantsAreConfirmed);
@@ -238,7 +276,12 @@ impl<'a> Driver<'a> {
 
     /// Does what follows from an answer, or from its loss.
     fn after(&mut self, node: u8, request: Request, agrees: bool) {
-        if let Some((_, tally)) = self.this().count.as_mut().filter(|(number, _)| *number == request.number) {
+        if let Some((_, tally)) = self
+            .this()
+            .count
+            .as_mut()
+            .filter(|(number, _)| *number == request.number)
+        {
             match agrees {
                 true => tally.agree(),
                 false => tally.decline(),
@@ -254,7 +297,10 @@ impl<'a> Driver<'a> {
     /// Takes the next step of the library's own [`Course`].
     fn go_on(&mut self) {
         let (now, phase) = (self.now(), self.this().course.phase());
-        let verdict = self.this().count.map_or(Verdict::OutOfReach, |(_, tally)| tally.verdict());
+        let verdict = self
+            .this()
+            .count
+            .map_or(Verdict::OutOfReach, |(_, tally)| tally.verdict());
         if phase == Phase::Held && verdict != Verdict::Open {
             return self.extended(verdict);
         }
@@ -272,7 +318,11 @@ impl<'a> Driver<'a> {
             Step::Hold(fence) => {
                 (self.this().fence, self.this().count) = (fence, None);
                 let (floor, shares) = (self.this().call.floor, self.role().shares);
-                self.state.agreed.extend(fence.map(|fence| Agreed { fence, floor, shares }));
+                self.state.agreed.extend(fence.map(|fence| Agreed {
+                    fence,
+                    floor,
+                    shares,
+                }));
             }
             Step::GiveUp(_) => self.fail(),
         }
@@ -283,7 +333,11 @@ impl<'a> Driver<'a> {
         match (self.world.broken, step) {
             (Some(Rule::FencesAreConfirmed), Step::Raise(number)) => Step::Hold(Some(number)),
             (Some(Rule::FencesStandWithTheirLeases), Step::Raise(_)) => {
-                match Fenced::by(self.world.quorum, &self.leases().fences(Instant::default()), 0) {
+                match Fenced::by(
+                    self.world.quorum,
+                    &self.leases().fences(Instant::default()),
+                    0,
+                ) {
                     Fenced::Agreed(fence) => Step::Hold(Some(fence)),
                     _ => step,
                 }
@@ -296,7 +350,10 @@ impl<'a> Driver<'a> {
     fn extended(&mut self, verdict: Verdict) {
         self.this().count = None;
         let repairs = self.role().repairs && self.world.quorum.nodes() > 1;
-        if verdict == Verdict::Reached && repairs && self.is_held() && !self.leases().is_granted_everywhere()
+        if verdict == Verdict::Reached
+            && repairs
+            && self.is_held()
+            && !self.leases().is_granted_everywhere()
         {
             let fence = self.this().fence.map_or(0, Fence::as_u64);
             self.extend_to(fence, IfFree::Retake);
@@ -330,14 +387,26 @@ impl<'a> Driver<'a> {
         let fence = self.world.configuration.is_fenced.then_some(fence);
         let (attempt, token) = (self.attempt, self.this().token);
         for node in nodes {
-            let request = Request { attempt, token, number, what, fence, is_slow: false };
-            self.state.link_mut(self.client, node as u8).requests.push(request);
+            let request = Request {
+                attempt,
+                token,
+                number,
+                what,
+                fence,
+                is_slow: false,
+            };
+            self.state
+                .link_mut(self.client, node as u8)
+                .requests
+                .push(request);
         }
     }
 
     /// How long `node` says that it has been up.
     fn uptime(&mut self, node: u8) -> Uptime {
-        let Some(started) = self.state.started[usize::from(node)] else { return Uptime::Unbroken };
+        let Some(started) = self.state.started[usize::from(node)] else {
+            return Uptime::Unbroken;
+        };
         let uptime = TICK * u32::from(self.state.now - started);
         let since_call = wall_micros(self.state.now, self.role().offset) - self.this().call.ticket;
         let since_call = Duration::from_micros(since_call);
@@ -349,8 +418,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// The number of a request that the client registers only now, for mutants that count from the wrong
-    /// moment.
+    /// The number of a request that the client registers only now, for mutants that count from the
+    /// wrong moment.
     fn number(&mut self, node: usize) -> RequestNumber {
         let (term, now) = (self.world.term, self.now());
         self.leases().enter(&[node], term, now)

@@ -1,9 +1,9 @@
-//! Liveness: once nothing more goes wrong, every waiter gets the lock, and in the end no node has any lease
-//! or place.
+//! Liveness: once nothing more goes wrong, every waiter gets the lock, and in the end no node has
+//! any lease or place.
 //!
-//! This is checked where a world's time ends. From there on all messages arrive, clients renew their places
-//! when due, and holders release at once. Strays are lost. The pushes that are on their way all arrive in one
-//! run, and are all lost in another.
+//! This is checked where a world's time ends. From there on all messages arrive, clients renew
+//! their places when due, and holders release at once. Strays are lost. The pushes that are on
+//! their way all arrive in one run, and are all lost in another.
 
 use std::sync::Arc;
 
@@ -27,19 +27,29 @@ pub(crate) fn all_ends_well(world: &World, state: &State) -> bool {
 }
 
 fn ends_well(world: &World, mut state: State) -> bool {
-    state.faults = Faults { delays: u8::MAX, ..Faults::default() };
-    let is_waiting = |client: &u8| !state.client(*client).is_crashed && state.client(*client).is_waiting();
+    state.faults = Faults {
+        delays: u8::MAX,
+        ..Faults::default()
+    };
+    let is_waiting =
+        |client: &u8| !state.client(*client).is_crashed && state.client(*client).is_waiting();
     let mut waiting: Vec<u8> = state.clients().filter(is_waiting).collect();
     let expiries = EXPIRIES * world.configuration.clients.len() as u8;
     for _ in 0..expiries * world.configuration.expiry {
-        // Claim windows double, so that a client yields only a few times in an expiry what it is granted
-        // again at once.
-        state.clients.iter_mut().for_each(|client| Arc::make_mut(client).yields = 1);
+        // Claim windows double, so that a client yields only a few times in an expiry what it is
+        // granted again at once.
+        state
+            .clients
+            .iter_mut()
+            .for_each(|client| Arc::make_mut(client).yields = 1);
         let mut steps = 0;
         while let Some(action) = next(&state) {
             world.act(&mut state, action);
             waiting.retain(|client| {
-                state.client(*client).current().is_some_and(|attempt| attempt.course.phase() != Phase::Held)
+                state
+                    .client(*client)
+                    .current()
+                    .is_some_and(|attempt| attempt.course.phase() != Phase::Held)
             });
             steps += 1;
             if steps == STEPS {
@@ -75,5 +85,8 @@ fn next(state: &State) -> Option<Action> {
     };
     // When nothing else happens, claim windows end.
     let of_minority = |client: &u8| state.can_yield(*client);
-    state.clients().find_map(of_client).or_else(|| state.clients().find(of_minority).map(Action::Yield))
+    state
+        .clients()
+        .find_map(of_client)
+        .or_else(|| state.clients().find(of_minority).map(Action::Yield))
 }

@@ -1,23 +1,23 @@
 //! redsync's protocol under a model checker.
 //!
-//! A *world* is a few nodes and clients, and the messages between them, in discrete time. Connections break,
-//! requests arrive late or never, replies and pushes arrive in any order, clients and nodes crash, nodes lose
-//! their data, and clocks are wrong. The checker visits every state of a small world, and searches for one
-//! that violates a property. A *mutant* breaks one rule on purpose. If the checker does not catch it, the
-//! model has a hole.
+//! A *world* is a few nodes and clients, and the messages between them, in discrete time.
+//! Connections break, requests arrive late or never, replies and pushes arrive in any order,
+//! clients and nodes crash, nodes lose their data, and clocks are wrong. The checker visits every
+//! state of a small world, and searches for one that violates a property. A *mutant* breaks one
+//! rule on purpose. If the checker does not catch it, the model has a hole.
 //!
 //! # What is shared with the library
 //!
-//! The main model runs `redsync-proto`, as the library does. Its clients use `Leases` and `Course`, and its
-//! [`node`] runs `node::Step`, like the memory store and SQLite. The Lua scripts are not run here: the tests
-//! of this crate compare real nodes with the model's.
+//! The main model runs `redsync-proto`, as the library does. Its clients use `Leases` and `Course`,
+//! and its [`node`] runs `node::Step`, like the memory store and SQLite. The Lua scripts are not
+//! run here: the tests of this crate compare real nodes with the model's.
 //!
 //! Smaller models cover one feature each. Some run real rules, and others only check a design.
 //! `docs/evidence.md` says which.
 //!
-//! The main model leaves out: adopting a lease, barging, corrected tickets, several callers in one process,
-//! and the retention of counters. It has no timers: a client may renew, yield or extend in any state that
-//! allows it.
+//! The main model leaves out: adopting a lease, barging, corrected tickets, several callers in one
+//! process, and the retention of counters. It has no timers: a client may renew, yield or extend in
+//! any state that allows it.
 //!
 //! # Where to read on
 //!

@@ -39,8 +39,17 @@ enum What {
 }
 
 fn main() -> ExitCode {
-    let Arguments { quick, threads, seed, what } = Arguments::parse();
-    let run = Run { threads, seed, is_quick: quick || matches!(what, Some(What::Ci)) };
+    let Arguments {
+        quick,
+        threads,
+        seed,
+        what,
+    } = Arguments::parse();
+    let run = Run {
+        threads,
+        seed,
+        is_quick: quick || matches!(what, Some(What::Ci)),
+    };
     let holds = match what {
         Some(What::Mutants { name }) => run.mutants(name.as_deref(), true),
         Some(What::Only { name }) => run.configurations(&[&name]),
@@ -49,7 +58,11 @@ fn main() -> ExitCode {
             (!run.is_quick || run.mutants(None, false)) && holds
         }
     };
-    if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if holds {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 struct Run {
@@ -75,7 +88,11 @@ impl Run {
             holds &= checked.holds();
             tell(&checked);
         }
-        let verdict = if holds { "everything holds" } else { "NOT EVERYTHING HOLDS" };
+        let verdict = if holds {
+            "everything holds"
+        } else {
+            "NOT EVERYTHING HOLDS"
+        };
         println!("{verdict}, in {:.1} s", began.elapsed().as_secs_f64());
         holds
     }
@@ -83,14 +100,21 @@ impl Run {
     /// Breaks rules. True if the checker notices each time.
     fn mutants(&self, name: Option<&str>, shows_traces: bool) -> bool {
         let began = Instant::now();
-        let rules = Rule::ALL.iter().copied().filter(|rule| name.is_none_or(|name| name == rule.mutant()));
+        let rules = Rule::ALL
+            .iter()
+            .copied()
+            .filter(|rule| name.is_none_or(|name| name == rule.mutant()));
         let rules: Vec<Rule> = rules.collect();
         let mut caught = 0;
         for rule in &rules {
             let checked = hunt(*rule, self.threads);
             let (kept, broken) = rule.words();
             let Some((property, steps)) = checked.broken.first() else {
-                println!("{:<28} SURVIVES in {}: {broken}", rule.mutant(), checked.name);
+                println!(
+                    "{:<28} SURVIVES in {}: {broken}",
+                    rule.mutant(),
+                    checked.name
+                );
                 continue;
             };
             caught += 1;
@@ -109,7 +133,11 @@ impl Run {
                 println!();
             }
         }
-        println!("{caught} of {} mutants caught, in {:.1} s", rules.len(), began.elapsed().as_secs_f64());
+        println!(
+            "{caught} of {} mutants caught, in {:.1} s",
+            rules.len(),
+            began.elapsed().as_secs_f64()
+        );
         caught == rules.len() && caught > 0
     }
 }

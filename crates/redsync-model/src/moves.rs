@@ -13,7 +13,10 @@ impl Model for World {
 
     fn init_states(&self) -> Vec<State> {
         let mut state = self.first();
-        self.configuration.prelude.iter().for_each(|action| self.act(&mut state, *action));
+        self.configuration
+            .prelude
+            .iter()
+            .for_each(|action| self.act(&mut state, *action));
         vec![state]
     }
 
@@ -64,8 +67,11 @@ impl World {
                 actions.push(Action::ApplyUnheard(client, node));
             }
         }
-        actions.extend((0..link.answers.len() as u8).map(|answer| Action::Hear(client, node, answer)));
-        actions.extend((0..link.strays.len() as u8).map(|stray| Action::ApplyStray(client, node, stray)));
+        actions
+            .extend((0..link.answers.len() as u8).map(|answer| Action::Hear(client, node, answer)));
+        actions.extend(
+            (0..link.strays.len() as u8).map(|stray| Action::ApplyStray(client, node, stray)),
+        );
         if state.faults.forgeries > 0 && is_alive && state.client(client).current().is_some() {
             actions.push(Action::Forge(client, node));
         }
@@ -92,7 +98,11 @@ impl World {
                 if role.releases {
                     actions.push(Action::Release(number));
                 }
-                if client.extensions > 0 && client.current().is_some_and(|attempt| attempt.count.is_none()) {
+                if client.extensions > 0
+                    && client
+                        .current()
+                        .is_some_and(|attempt| attempt.count.is_none())
+                {
                     actions.push(Action::Extend(number));
                 }
             }

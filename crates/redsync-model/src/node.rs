@@ -1,5 +1,5 @@
-//! A node, for one name. It runs the rules of [`redsync_proto::node`], as the library's nodes do. A mutant
-//! breaks a rule from outside: it changes what the step sees or leaves behind.
+//! A node, for one name. It runs the rules of [`redsync_proto::node`], as the library's nodes do. A
+//! mutant breaks a rule from outside: it changes what the step sees or leaves behind.
 //!
 //! Times are microseconds by the node's own clock. Tokens are numbers.
 
@@ -134,7 +134,10 @@ impl ModelNode {
 
     /// A node that breaks a rule.
     pub(crate) fn breaking(broken: Option<Rule>) -> Self {
-        Self { broken, ..Self::default() }
+        Self {
+            broken,
+            ..Self::default()
+        }
     }
 
     /// `client` receives pushes from here on.
@@ -149,7 +152,9 @@ impl ModelNode {
 
     /// See [`node::Step::acquire`].
     pub fn acquire(&mut self, now: u64, claim: Claim) -> Step<Acquired> {
-        let hidden = self.breaks(Rule::ReadersWaitForWriters).then(|| take(&mut self.queue));
+        let hidden = self
+            .breaks(Rule::ReadersWaitForWriters)
+            .then(|| take(&mut self.queue));
         let step = self.step(now, |step| step.acquire(&claim));
         if let Some(queue) = hidden {
             self.queue = queue;
@@ -169,7 +174,11 @@ impl ModelNode {
 
     /// See [`node::Step::extend`].
     pub fn extend(&mut self, now: u64, claim: Claim, retakes: bool) -> Step<Extended> {
-        let if_free = if retakes { IfFree::Retake } else { IfFree::Leave };
+        let if_free = if retakes {
+            IfFree::Retake
+        } else {
+            IfFree::Leave
+        };
         let confirms_anybody = self.breaks(Rule::ConfirmingChecksTheOwner);
         self.step(now, |step| match claim.fence {
             Some(proposal) if confirms_anybody && !step.lock.is_held_by(&claim.token) => {
@@ -197,9 +206,19 @@ impl ModelNode {
         let mut lock = self.lock.clone();
         lock.expire(instant(now));
         Look {
-            holder: lock.lease.map(|lease| (lease.token.unwrap_or(Token::READERS), micros(lease.end))),
-            readers: lock.readers.iter().map(|(token, end)| (*token, micros(*end))).collect(),
-            queue: self.queue.iter().map(|(token, waiter)| (*token, waiter.ticket.as_micros())).collect(),
+            holder: lock
+                .lease
+                .map(|lease| (lease.token.unwrap_or(Token::READERS), micros(lease.end))),
+            readers: lock
+                .readers
+                .iter()
+                .map(|(token, end)| (*token, micros(*end)))
+                .collect(),
+            queue: self
+                .queue
+                .iter()
+                .map(|(token, waiter)| (*token, waiter.ticket.as_micros()))
+                .collect(),
             fence: lock.fence(),
         }
     }
@@ -214,27 +233,41 @@ impl ModelNode {
 
     /// When the lease of `token` ends, if it has one at `now`. A reader has its own end.
     pub fn end_for(&self, now: u64, token: Token) -> Option<u64> {
-        self.lock.end_of(&token).map(micros).filter(|end| now < *end)
+        self.lock
+            .end_of(&token)
+            .map(micros)
+            .filter(|end| now < *end)
     }
 
     /// True if `token` has a valid place in the queue.
     pub(crate) fn has_place(&self, now: u64, token: Token) -> bool {
-        self.queue.iter().any(|(waiting, waiter)| *waiting == token && waiter.is_alive_at(instant(now)))
+        self.queue
+            .iter()
+            .any(|(waiting, waiter)| *waiting == token && waiter.is_alive_at(instant(now)))
     }
 
     /// True if others read, `token` does not, and a live writer waits with a lower ticket.
     pub(crate) fn is_awaited(&self, now: u64, token: Token, ticket: u64) -> bool {
-        let listening = self.queue.iter().filter(|(_, waiter)| self.listening & waiter.contact.bit() != 0);
+        let listening = self
+            .queue
+            .iter()
+            .filter(|(_, waiter)| self.listening & waiter.contact.bit() != 0);
         let mut before = listening.filter(|(_, waiter)| waiter.ticket.as_micros() < ticket);
         self.lock.read_until().is_some_and(|end| instant(now) < end)
             && self.end_for(now, token).is_none()
-            && before.any(|(waiting, waiter)| waiter.is_alive_at(instant(now)) && !waiting.is_shared())
+            && before
+                .any(|(waiting, waiter)| waiter.is_alive_at(instant(now)) && !waiting.is_shared())
     }
 
     /// True if no token has a lease or a valid place.
     pub(crate) fn is_empty(&self, now: u64) -> bool {
-        self.lock.lease.is_none_or(|lease| lease.end <= instant(now))
-            && self.queue.iter().all(|(_, waiter)| !waiter.is_alive_at(instant(now)))
+        self.lock
+            .lease
+            .is_none_or(|lease| lease.end <= instant(now))
+            && self
+                .queue
+                .iter()
+                .all(|(_, waiter)| !waiter.is_alive_at(instant(now)))
     }
 
     /// Drops what has expired, so that the checker sees equal states as equal.
@@ -245,21 +278,31 @@ impl ModelNode {
     fn step<T>(
         &mut self,
         now: u64,
-        request: impl FnOnce(&mut node::Step<'_, Token, NodeQueue<ClientId, Token>>) -> Result<T, Infallible>,
+        request: impl FnOnce(
+            &mut node::Step<'_, Token, NodeQueue<ClientId, Token>>,
+        ) -> Result<T, Infallible>,
     ) -> Step<T> {
         let is_listening = |client: &ClientId| self.listening & client.bit() != 0;
-        let listens =
-            |client: &ClientId| is_listening(client) || self.broken == Some(Rule::TheDeadAreSkipped);
-        let mut step = node::Step::new(&mut self.lock, &mut self.queue, &listens, instant(now), now);
+        let listens = |client: &ClientId| {
+            is_listening(client) || self.broken == Some(Rule::TheDeadAreSkipped)
+        };
+        let mut step =
+            node::Step::new(&mut self.lock, &mut self.queue, &listens, instant(now), now);
         step.count = match self.broken {
             Some(Rule::CountersFollowTime) => {
                 |_, counter, _, _| Some(fence_of(counter.map_or(0, Fence::as_u64) + 1))
             }
             Some(Rule::FirstReadersCount) => |token, counter, proposed, now| {
-                counter.filter(|_| token.is_shared()).or(Fence::count(counter, proposed, now))
+                counter
+                    .filter(|_| token.is_shared())
+                    .or(Fence::count(counter, proposed, now))
             },
             Some(Rule::ReadersCountByOne) => |token, counter, proposed, now| {
-                if token.is_shared() { Some(proposed) } else { Fence::count(counter, proposed, now) }
+                if token.is_shared() {
+                    Some(proposed)
+                } else {
+                    Fence::count(counter, proposed, now)
+                }
             },
             _ => step.count,
         };
@@ -267,16 +310,27 @@ impl ModelNode {
         let Ok(reply) = request(&mut step);
         let told = step.pushes.into_iter().map(|((token, waiter), push)| {
             let (client, round) = (waiter.contact, waiter.round.as_u32());
-            let Push::Granted(mut fence) = push else { return Told::Freed { client } };
+            let Push::Granted(mut fence) = push else {
+                return Told::Freed { client };
+            };
             if self.broken == Some(Rule::HandingOverCounts) {
                 step.lock.counter = former_counter;
                 fence = fence.and(step.lock.fence());
             }
             // Not by `is_alive_at`, because this checks the node that decides by it.
             let was_alive = step.now < waiter.deadline && is_listening(&client);
-            Told::Granted { client, token, round, fence, was_alive }
+            Told::Granted {
+                client,
+                token,
+                round,
+                fence,
+                was_alive,
+            }
         });
-        Step { reply, told: told.collect() }
+        Step {
+            reply,
+            told: told.collect(),
+        }
     }
 
     fn breaks(&self, rule: Rule) -> bool {

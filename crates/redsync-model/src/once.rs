@@ -1,19 +1,20 @@
 //! A job that runs once in each period: marks beside the lock.
 //!
-//! The job runs under the exclusive lock. A *mark* on a majority of nodes says when the last run began. The
-//! rules:
+//! The job runs under the exclusive lock. A *mark* on a majority of nodes says when the last run
+//! began. The rules:
 //!
-//! - (a) One mark is enough to skip the job. To run it takes a majority of nodes on which it is due.
-//! - (b) A node that lost its data says only what it can remember. If the job must not run twice, an older
-//!   mark proves nothing. Otherwise the job may be due on such a node, but only after all nodes have
-//!   answered.
+//! - (a) One mark is enough to skip the job. To run it takes a majority of nodes on which it is
+//!   due.
+//! - (b) A node that lost its data says only what it can remember. If the job must not run twice,
+//!   an older mark proves nothing. Otherwise the job may be due on such a node, but only after all
+//!   nodes have answered.
 //! - (c) A mark counts from when the caller of its run came, and the job must have been due then.
 //! - (d) A client starts the job only while it holds the lock.
-//! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run twice, before
-//!   it starts. It leaves the mark of a later run.
+//! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run
+//!   twice, before it starts. It leaves the mark of a later run.
 //!
-//! A period has three ticks. A lock may be lost at any moment, and its client does not notice at once. Nobody
-//! calls the job all the time, so it is due after two ticks.
+//! A period has three ticks. A lock may be lost at any moment, and its client does not notice at
+//! once. Nobody calls the job all the time, so it is due after two ticks.
 
 use std::time::Duration;
 
@@ -85,7 +86,9 @@ const JOB: Once = Once {
 
 /// The world of this name, with one rule broken or none.
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Once> {
-    ALL.into_iter().find(|once| once.name == name).map(|once| Once { broken, ..once })
+    ALL.into_iter()
+        .find(|once| once.name == name)
+        .map(|once| Once { broken, ..once })
 }
 
 const NODES: usize = 3;
@@ -105,7 +108,8 @@ pub(crate) struct State {
     clients: [Client; 2],
     losses: u8,
     wipes: u8,
-    /// The last run that was recorded, the last that succeeded and the last that started: when it began.
+    /// The last run that was recorded, the last that succeeded and the last that started: when it
+    /// began.
     recorded: u8,
     succeeded: u8,
     started: u8,
@@ -183,27 +187,50 @@ impl Once {
             None => Uptime::Unbroken,
         };
         // (c)
-        let waited = if self.keeps(Rule::JobsAreDueWhenCallersCome) { ticks(came) } else { Duration::ZERO };
-        // The present period has just begun, so each node that lost its data presumes that the job is due.
-        let known = KnownRun { ago: mark.map(ticks), is_called: false, uptime, present: Duration::ZERO };
+        let waited = if self.keeps(Rule::JobsAreDueWhenCallersCome) {
+            ticks(came)
+        } else {
+            Duration::ZERO
+        };
+        // The present period has just begun, so each node that lost its data presumes that the job
+        // is due.
+        let known = KnownRun {
+            ago: mark.map(ticks),
+            is_called: false,
+            uptime,
+            present: Duration::ZERO,
+        };
         // A little less than its ticks, because a job is due only after more than two thirds.
         let period = Period::new(TICK * u32::from(PERIOD) * 29 / 30).expect("whole seconds");
-        period.vote(known, waited, self.at_most_once && self.keeps(Rule::OldMarksProveLittle))
+        period.vote(
+            known,
+            waited,
+            self.at_most_once && self.keeps(Rule::OldMarksProveLittle),
+        )
     }
 
     /// (a) Whether the job is due, as the library decides it.
     fn verdict(self, answers: &[Option<JobVote>]) -> Option<JobVote> {
         let votes: Vec<JobVote> = answers.iter().flatten().copied().collect();
-        let nodes = if self.keeps(Rule::DenialsNeedAMajority) { NODES } else { 1 };
+        let nodes = if self.keeps(Rule::DenialsNeedAMajority) {
+            NODES
+        } else {
+            1
+        };
         let quorum = Quorum::of(nodes).expect("there are nodes");
         // (b)
-        let have_all_answered = votes.len() == NODES || !self.keeps(Rule::PresumptionsAwaitAllNodes);
+        let have_all_answered =
+            votes.len() == NODES || !self.keeps(Rule::PresumptionsAwaitAllNodes);
         let is_presumed_due = have_all_answered && JobVote::is_presumed_due(&votes, quorum);
         JobVote::decide(&votes, quorum).or(is_presumed_due.then_some(JobVote::Due))
     }
 
     fn is_written(self, written: &[bool]) -> bool {
-        let needed = if self.keeps(Rule::MarksNeedAMajority) { MAJORITY } else { 1 };
+        let needed = if self.keeps(Rule::MarksNeedAMajority) {
+            MAJORITY
+        } else {
+            1
+        };
         written.iter().filter(|is_written| **is_written).count() >= needed
     }
 
@@ -247,19 +274,29 @@ impl Once {
             Step::Tick => state.tick += 1,
             Step::Come(client) => state.clients[client] = Client::Waits { came: now },
             Step::Lock(client) => {
-                let Client::Waits { came } = state.clients[client] else { return };
+                let Client::Waits { came } = state.clients[client] else {
+                    return;
+                };
                 state.holder = Some(client);
-                state.clients[client] = Client::Asks { came, answers: [None; NODES] };
+                state.clients[client] = Client::Asks {
+                    came,
+                    answers: [None; NODES],
+                };
             }
             Step::Lose => (state.holder, state.losses) = (None, state.losses + 1),
             Step::Wipe(node) => {
                 // A node that is restored has the mark of the first run.
                 let mark = self.at_most_once.then_some(0);
-                state.nodes[node] = Node { mark, wiped: Some(now) };
+                state.nodes[node] = Node {
+                    mark,
+                    wiped: Some(now),
+                };
                 state.wipes += 1;
             }
             Step::Ask { client, node } => {
-                let Client::Asks { came, mut answers } = state.clients[client] else { return };
+                let Client::Asks { came, mut answers } = state.clients[client] else {
+                    return;
+                };
                 answers[node] = Some(self.answer(state, node, came));
                 state.clients[client] = Client::Asks { came, answers };
             }
@@ -271,27 +308,45 @@ impl Once {
                 state.leave(client);
             }
             Step::Start(client) => {
-                let Client::Asks { came, .. } = state.clients[client] else { return };
+                let Client::Asks { came, .. } = state.clients[client] else {
+                    return;
+                };
                 match self.marks_first() {
                     true => {
-                        state.clients[client] = Client::Marks { came, began: came, written: [false; NODES] };
+                        state.clients[client] = Client::Marks {
+                            came,
+                            began: came,
+                            written: [false; NODES],
+                        };
                     }
                     false => state.start(client, came, came),
                 }
             }
             Step::Succeed(client) => {
-                let Client::Works { began } = state.clients[client] else { return };
+                let Client::Works { began } = state.clients[client] else {
+                    return;
+                };
                 state.succeeded = state.succeeded.max(began);
                 match self.marks_first() {
                     true => state.leave(client),
                     false => {
-                        let began = if self.keeps(Rule::MarksCountFromTheStart) { began } else { now };
-                        state.clients[client] = Client::Marks { came: began, began, written: [false; NODES] };
+                        let began = if self.keeps(Rule::MarksCountFromTheStart) {
+                            began
+                        } else {
+                            now
+                        };
+                        state.clients[client] = Client::Marks {
+                            came: began,
+                            began,
+                            written: [false; NODES],
+                        };
                     }
                 }
             }
             Step::Mark { client, node } => {
-                let Client::Marks { began, written, .. } = &mut state.clients[client] else { return };
+                let Client::Marks { began, written, .. } = &mut state.clients[client] else {
+                    return;
+                };
                 written[node] = true;
                 let mark = &mut state.nodes[node].mark;
                 if mark.is_none_or(|there| there <= *began) || !self.keeps(Rule::LaterMarksStay) {
@@ -299,7 +354,9 @@ impl Once {
                 }
             }
             Step::Finish(client) => {
-                let Client::Marks { came, began, .. } = state.clients[client] else { return };
+                let Client::Marks { came, began, .. } = state.clients[client] else {
+                    return;
+                };
                 // A client that has lost the lock gets an error: another may be at work.
                 let is_recorded = state.holder == Some(client);
                 match self.marks_first() {
@@ -338,7 +395,10 @@ impl Model for Once {
     fn init_states(&self) -> Vec<State> {
         vec![State {
             tick: PERIOD,
-            nodes: [Node { mark: Some(0), wiped: None }; NODES],
+            nodes: [Node {
+                mark: Some(0),
+                wiped: None,
+            }; NODES],
             holder: None,
             clients: [Client::Idle; 2],
             losses: 0,
@@ -374,21 +434,24 @@ impl Model for Once {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let again =
-            Property::always("a recorded job does not start again before it is due", |_, state: &State| {
-                !state.has_run_again
-            });
+        let again = Property::always(
+            "a recorded job does not start again before it is due",
+            |_, state: &State| !state.has_run_again,
+        );
         let own = match self.at_most_once {
-            true => Property::always("a job never starts twice before it is due", |_, state: &State| {
-                !state.has_started_twice
-            }),
+            true => Property::always(
+                "a job never starts twice before it is due",
+                |_, state: &State| !state.has_started_twice,
+            ),
             false => Property::always(
                 "a client skips only a job that has run in the last period",
                 |_, state: &State| !state.has_skipped_wrongly,
             ),
         };
         let skipped = Property::sometimes("skips a job", |_, state: &State| state.has_skipped);
-        let early = Property::sometimes("runs as soon as it is due", |_, state: &State| state.has_run_early);
+        let early = Property::sometimes("runs as soon as it is due", |_, state: &State| {
+            state.has_run_early
+        });
         vec![again, own, skipped, early]
     }
 }
@@ -400,11 +463,15 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
         Step::Tick => "a tick passes".to_owned(),
         Step::Come(client) => format!("{} comes", name(client)),
         Step::Lock(client) => format!("{} gets the lock", name(client)),
-        Step::Ask { client, node } => format!("{} asks node {} for the mark", name(client), node + 1),
+        Step::Ask { client, node } => {
+            format!("{} asks node {} for the mark", name(client), node + 1)
+        }
         Step::Skip(client) => format!("{} skips the job", name(client)),
         Step::Start(client) => format!("{} finds that the job is due, and goes on", name(client)),
         Step::Succeed(client) => format!("{} has done the job", name(client)),
-        Step::Mark { client, node } => format!("{} writes the mark to node {}", name(client), node + 1),
+        Step::Mark { client, node } => {
+            format!("{} writes the mark to node {}", name(client), node + 1)
+        }
         Step::Finish(client) => format!("{} has written the mark to enough nodes", name(client)),
         Step::Crash(client) => format!("{} crashes", name(client)),
         Step::Lose => "the lock is lost, and its client does not notice yet".to_owned(),

@@ -1,5 +1,5 @@
-//! What must hold always, and what must happen sometimes. Without the second, a model in which nothing
-//! happens would pass.
+//! What must hold always, and what must happen sometimes. Without the second, a model in which
+//! nothing happens would pass.
 
 use stateright::Property;
 
@@ -14,24 +14,40 @@ use redsync_proto::course::Phase;
 
 type Condition = fn(&World, &State) -> bool;
 
-/// What must hold in every state. The last looks ahead; the others look at one state, cheapest first.
+/// What must hold in every state. The last looks ahead; the others look at one state, cheapest
+/// first.
 const ALWAYS: [(&str, Condition); 10] = [
     ("one client holds at a time", one_client_holds),
-    ("no client trusts a lease beyond its end", no_lease_is_trusted_beyond_its_end),
+    (
+        "no client trusts a lease beyond its end",
+        no_lease_is_trusted_beyond_its_end,
+    ),
     ("loss is final", loss_is_final),
     ("fences grow", fences_grow),
     ("no node has a token that has ended", ended_tokens_are_gone),
     ("unwanted grants are released", unwanted_grants_are_released),
-    ("a release leaves no waiter before a free lock", releases_serve_waiters),
+    (
+        "a release leaves no waiter before a free lock",
+        releases_serve_waiters,
+    ),
     ("no dead waiter gets a lease", no_dead_waiter_gets_a_lease),
-    ("no reader passes a waiting writer", |_, state| !state.has_passed),
-    ("every waiter gets the lock, and nothing is left", ending::all_ends_well),
+    ("no reader passes a waiting writer", |_, state| {
+        !state.has_passed
+    }),
+    (
+        "every waiter gets the lock, and nothing is left",
+        ending::all_ends_well,
+    ),
 ];
 
 /// What must happen in some state of the worlds that name it.
 const SOMETIMES: [(&str, Condition); 14] = [
-    ("holds", |_, state| some_attempt(state, |attempt| attempt.course.phase() == Phase::Held)),
-    ("reads beside another", |world, state| holders(world, state).count() > 1),
+    ("holds", |_, state| {
+        some_attempt(state, |attempt| attempt.course.phase() == Phase::Held)
+    }),
+    ("reads beside another", |world, state| {
+        holders(world, state).count() > 1
+    }),
     ("is refused", |_, state| {
         state.clients.iter().any(|client| {
             !client.is_crashed
@@ -40,24 +56,46 @@ const SOMETIMES: [(&str, Condition); 14] = [
                 && client.call.is_some()
         })
     }),
-    ("loses", |_, state| some_attempt(state, |attempt| attempt.was_lost)),
+    ("loses", |_, state| {
+        some_attempt(state, |attempt| attempt.was_lost)
+    }),
     ("gets a lease by hand-over", |_, state| {
-        state.pushes.iter().any(|push| matches!(push.told, Told::Granted { .. }))
+        state
+            .pushes
+            .iter()
+            .any(|push| matches!(push.told, Told::Granted { .. }))
     }),
     ("waits behind another", |_, state| {
-        state.nodes.iter().any(|node| !node.inspect(state.micros()).queue.is_empty())
+        state
+            .nodes
+            .iter()
+            .any(|node| !node.inspect(state.micros()).queue.is_empty())
     }),
-    ("yields", |_, state| some_request(state, |what| what == What::Yield)),
-    ("replaces a token", |_, state| some_attempt(state, |attempt| attempt.leases.needs_new_token())),
+    ("yields", |_, state| {
+        some_request(state, |what| what == What::Yield)
+    }),
+    ("replaces a token", |_, state| {
+        some_attempt(state, |attempt| attempt.leases.needs_new_token())
+    }),
     ("raises counters", |_, state| {
         some_attempt(state, |attempt| {
             attempt.course.phase() == Phase::Agreeing && attempt.course.silent() > 0
         })
     }),
-    ("agrees on a second fence", |_, state| state.agreed.len() > 1),
-    ("extends", |_, state| some_answer(state, |said| matches!(said, Said::Extended(Extended::Extended(_))))),
-    ("retakes a lease", |_, state| some_answer(state, |said| *said == Said::Extended(Extended::Retaken))),
-    ("withholds a vote", |_, state| some_attempt(state, |attempt| attempt.leases.has_unconfirmed())),
+    ("agrees on a second fence", |_, state| {
+        state.agreed.len() > 1
+    }),
+    ("extends", |_, state| {
+        some_answer(state, |said| {
+            matches!(said, Said::Extended(Extended::Extended(_)))
+        })
+    }),
+    ("retakes a lease", |_, state| {
+        some_answer(state, |said| *said == Said::Extended(Extended::Retaken))
+    }),
+    ("withholds a vote", |_, state| {
+        some_attempt(state, |attempt| attempt.leases.has_unconfirmed())
+    }),
     ("holds after a restart", |_, state| {
         state.started.iter().any(Option::is_some)
             && some_attempt(state, |attempt| {
@@ -67,44 +105,60 @@ const SOMETIMES: [(&str, Condition); 14] = [
 ];
 
 pub(crate) fn of(configuration: &Configuration) -> Vec<Property<World>> {
-    let always = ALWAYS.iter().map(|(name, condition)| Property::always(name, *condition));
-    let seen = SOMETIMES.iter().filter(|(name, _)| configuration.sights.contains(name));
+    let always = ALWAYS
+        .iter()
+        .map(|(name, condition)| Property::always(name, *condition));
+    let seen = SOMETIMES
+        .iter()
+        .filter(|(name, _)| configuration.sights.contains(name));
     let sometimes = seen.map(|(name, condition)| Property::sometimes(name, *condition));
     always.chain(sometimes).collect()
 }
 
 /// True if `state` itself breaks a property.
 pub(crate) fn is_broken(world: &World, state: &State) -> bool {
-    ALWAYS[..ALWAYS.len() - 1].iter().any(|(_, condition)| !condition(world, state))
+    ALWAYS[..ALWAYS.len() - 1]
+        .iter()
+        .any(|(_, condition)| !condition(world, state))
 }
 
-/// SAFETY: mutual exclusion. At most one caller has a guard that it believes in, or all who have one are
-/// readers.
+/// SAFETY: mutual exclusion. At most one caller has a guard that it believes in, or all who have
+/// one are readers.
 fn one_client_holds(world: &World, state: &State) -> bool {
-    holders(world, state).count() <= 1 || holders(world, state).all(|attempt| attempt.token.is_shared())
+    holders(world, state).count() <= 1
+        || holders(world, state).all(|attempt| attempt.token.is_shared())
 }
 
 fn holders<'a>(world: &'a World, state: &'a State) -> impl Iterator<Item = &'a Attempt> {
     let now = state.instant();
     let attempts = state.attempts().map(|(_, _, attempt)| attempt);
-    attempts.filter(move |attempt| attempt.course.phase() == Phase::Held && world.is_held(attempt, now))
+    attempts
+        .filter(move |attempt| attempt.course.phase() == Phase::Held && world.is_held(attempt, now))
 }
 
-/// SAFETY: a lease that a client trusts is valid on its node for at least as long. Nodes that lost their data
-/// are exempt, and so are tokens that the client has released or replaces.
+/// SAFETY: a lease that a client trusts is valid on its node for at least as long. Nodes that lost
+/// their data are exempt, and so are tokens that the client has released or replaces.
 fn no_lease_is_trusted_beyond_its_end(_: &World, state: &State) -> bool {
     let now = state.instant();
-    let nodes = || state.nodes().filter(|node| state.wiped & (1 << node) == 0).map(usize::from);
-    state.attempts().filter(|(_, _, it)| it.leases.is_kept() && !it.leases.needs_new_token()).all(
-        |(_, _, it)| {
-            nodes().all(|node| match it.leases.end_on(node).filter(|end| now < *end) {
-                Some(trusted) => state.nodes[node]
-                    .end_for(state.micros(), it.token)
-                    .is_some_and(|end| trusted <= instant_at(end)),
-                None => true,
-            })
-        },
-    )
+    let nodes = || {
+        state
+            .nodes()
+            .filter(|node| state.wiped & (1 << node) == 0)
+            .map(usize::from)
+    };
+    state
+        .attempts()
+        .filter(|(_, _, it)| it.leases.is_kept() && !it.leases.needs_new_token())
+        .all(|(_, _, it)| {
+            nodes().all(
+                |node| match it.leases.end_on(node).filter(|end| now < *end) {
+                    Some(trusted) => state.nodes[node]
+                        .end_for(state.micros(), it.token)
+                        .is_some_and(|end| trusted <= instant_at(end)),
+                    None => true,
+                },
+            )
+        })
 }
 
 /// SAFETY: loss is final.
@@ -115,17 +169,20 @@ fn loss_is_final(world: &World, state: &State) -> bool {
     })
 }
 
-/// SAFETY: fences grow from holder to holder, and each is larger than all fences from before its holder's
-/// call. Only readers may have the same fence as other readers, or a smaller one.
+/// SAFETY: fences grow from holder to holder, and each is larger than all fences from before its
+/// holder's call. Only readers may have the same fence as other readers, or a smaller one.
 fn fences_grow(_: &World, state: &State) -> bool {
     state.agreed.iter().enumerate().all(|(index, later)| {
-        let mut before = state.agreed[..index].iter().filter(|earlier| !(earlier.shares && later.shares));
+        let mut before = state.agreed[..index]
+            .iter()
+            .filter(|earlier| !(earlier.shares && later.shares));
         before.all(|earlier| earlier.fence < later.fence) && Some(later.fence) > later.floor
     })
 }
 
-/// No node has a lease or a place for a token that has ended, once no message of it is on its way. A request
-/// that came after the client had stopped releasing the token is exempt: what it leaves behind expires.
+/// No node has a lease or a place for a token that has ended, once no message of it is on its way.
+/// A request that came after the client had stopped releasing the token is exempt: what it leaves
+/// behind expires.
 fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
     let (now, micros) = (state.instant(), state.micros());
     state.attempts().all(|(client, number, attempt)| {
@@ -133,14 +190,16 @@ fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
             || attempt.is_haunted
             || attempt.leases.is_worth_releasing(now)
             || state.nodes.iter().all(|node| {
-                node.end_for(micros, attempt.token).is_none() && !node.has_place(micros, attempt.token)
+                node.end_for(micros, attempt.token).is_none()
+                    && !node.has_place(micros, attempt.token)
             })
             || state.is_under_way(client, number)
             || state.is_pushed(attempt.token)
     })
 }
 
-/// A client passes a grant that it does not want on to the next waiter, as soon as it receives the push.
+/// A client passes a grant that it does not want on to the next waiter, as soon as it receives the
+/// push.
 fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     state.unwanted.iter().all(|(client, node, token)| {
         let releases = |what: What| matches!(what, What::Release | What::PassOn);
@@ -149,15 +208,18 @@ fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     })
 }
 
-/// Until a lease expires or something fails, a free lock has waiters only while a request is on its way that
-/// hands it over.
+/// Until a lease expires or something fails, a free lock has waiters only while a request is on its
+/// way that hands it over.
 fn releases_serve_waiters(world: &World, state: &State) -> bool {
     let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
     !world.configuration.deletes
         || state.now > 0
         || state.faults != world.configuration.faults
         || some_request(state, |what| what == What::PassOn)
-        || state.nodes.iter().all(|node| is_served(node.inspect(state.micros())))
+        || state
+            .nodes
+            .iter()
+            .all(|node| is_served(node.inspect(state.micros())))
 }
 
 /// SAFETY: a node grants no lease to a waiter whose place has expired, or that receives no pushes.
@@ -166,13 +228,23 @@ fn no_dead_waiter_gets_a_lease(_: &World, state: &State) -> bool {
 }
 
 fn some_attempt(state: &State, is_so: impl Fn(&Attempt) -> bool) -> bool {
-    state.clients.iter().flat_map(|client| &client.attempts).any(|attempt| is_so(attempt))
+    state
+        .clients
+        .iter()
+        .flat_map(|client| &client.attempts)
+        .any(|attempt| is_so(attempt))
 }
 
 fn some_request(state: &State, is_so: impl Fn(What) -> bool) -> bool {
-    state.links().flat_map(|link| &link.requests).any(|request| is_so(request.what))
+    state
+        .links()
+        .flat_map(|link| &link.requests)
+        .any(|request| is_so(request.what))
 }
 
 fn some_answer(state: &State, is_so: impl Fn(&Said) -> bool) -> bool {
-    state.links().flat_map(|link| &link.answers).any(|answer| is_so(&answer.said))
+    state
+        .links()
+        .flat_map(|link| &link.answers)
+        .any(|answer| is_so(&answer.said))
 }

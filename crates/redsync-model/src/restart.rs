@@ -1,8 +1,8 @@
 //! A single server that restarts while callers wait, without the restart guard.
 //!
-//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its data or
-//! with none. The callers judge its grants by the library's [`Witness`] and `Quarantine`. Requests take no
-//! time: the main model checks their delays.
+//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its
+//! data or with none. The callers judge its grants by the library's [`Witness`] and `Quarantine`.
+//! Requests take no time: the main model checks their delays.
 
 use std::time::Duration;
 
@@ -63,7 +63,8 @@ pub(crate) enum Step {
 
 impl Restart {
     pub(crate) const NAME: &str = "one-restarts";
-    pub(crate) const WORDS: &str = "one server restarts under a holder and two waiters; no restart guard";
+    pub(crate) const WORDS: &str =
+        "one server restarts under a holder and two waiters; no restart guard";
 
     fn request(self, state: &mut State, number: usize) {
         let run = ServerRun {
@@ -75,7 +76,9 @@ impl Restart {
         if let Some(holder) = holder.filter(|holder| *holder != number) {
             caller.saw = match state.restart {
                 None => Some((holder, false)),
-                Some(_) => caller.saw.map(|(before, again)| (before, again || before == holder)),
+                Some(_) => caller
+                    .saw
+                    .map(|(before, again)| (before, again || before == holder)),
             };
             match self.broken {
                 Some(Rule::WitnessesDoubtRestarts) => return,
@@ -88,7 +91,10 @@ impl Restart {
         // A caller keeps the key even if it ignores the grant.
         state.key = Some((number, state.now + EXPIRY));
         let uptime = caller.witness.uptime(run);
-        if time::quarantine(EXPIRY).vote(uptime, Duration::ZERO).is_ok() {
+        if time::quarantine(EXPIRY)
+            .vote(uptime, Duration::ZERO)
+            .is_ok()
+        {
             caller.trusts_until = Some(state.now + EXPIRY);
             state.has_witness_overlapped |= has_rival && caller.saw.is_some();
         } else {
@@ -99,27 +105,38 @@ impl Restart {
 
 impl State {
     fn holder(&self) -> Option<usize> {
-        self.key.filter(|(_, until)| self.now < *until).map(|(holder, _)| holder)
+        self.key
+            .filter(|(_, until)| self.now < *until)
+            .map(|(holder, _)| holder)
     }
 
     fn works(&self, number: usize) -> bool {
-        self.callers[number].trusts_until.is_some_and(|until| self.now < until)
+        self.callers[number]
+            .trusts_until
+            .is_some_and(|until| self.now < until)
     }
 
     fn workers(&self) -> usize {
-        (0..NAMES.len()).filter(|number| self.works(*number)).count()
+        (0..NAMES.len())
+            .filter(|number| self.works(*number))
+            .count()
     }
 
-    /// True if a caller that never saw a holder before the restart has got the lock since. Only the restart
-    /// guard would have stopped it.
+    /// True if a caller that never saw a holder before the restart has got the lock since. Only the
+    /// restart guard would have stopped it.
     fn has_newcomer(&self) -> bool {
         self.restart.is_some()
-            && self.callers[1..].iter().any(|it| it.saw.is_none() && it.trusts_until.is_some())
+            && self.callers[1..]
+                .iter()
+                .any(|it| it.saw.is_none() && it.trusts_until.is_some())
     }
 
     fn leave(&mut self, number: usize) {
         self.key.take_if(|(holder, _)| *holder == number);
-        self.callers[number] = Caller { is_done: true, ..Caller::default() };
+        self.callers[number] = Caller {
+            is_done: true,
+            ..Caller::default()
+        };
     }
 }
 
@@ -152,13 +169,16 @@ impl Model for Restart {
             }
             Step::Ask(number) if state.works(number) && state.holder() == Some(number) => {
                 let until = state.now + EXPIRY;
-                (state.key, state.callers[number].trusts_until) = (Some((number, until)), Some(until));
+                (state.key, state.callers[number].trusts_until) =
+                    (Some((number, until)), Some(until));
             }
             // A holder whose renewal fails has lost the lock.
             Step::Ask(number) | Step::Leave(number) => state.leave(number),
             Step::Restart { keeps_data } => {
-                (state.restart, state.key) =
-                    (Some((state.now, keeps_data)), state.key.filter(|_| keeps_data));
+                (state.restart, state.key) = (
+                    Some((state.now, keeps_data)),
+                    state.key.filter(|_| keeps_data),
+                );
             }
         }
         Some(state)
@@ -166,15 +186,18 @@ impl Model for Restart {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("a caller that saw a holder never starts beside one", |_, state: &State| {
-                !state.has_witness_overlapped
-            }),
-            Property::always("only a newcomer makes a second holder", |_, state: &State| {
-                state.workers() < 2 || state.has_newcomer()
-            }),
-            Property::always("no caller doubts a server without a reason", |_, state: &State| {
-                !state.has_doubted_in_vain
-            }),
+            Property::always(
+                "a caller that saw a holder never starts beside one",
+                |_, state: &State| !state.has_witness_overlapped,
+            ),
+            Property::always(
+                "only a newcomer makes a second holder",
+                |_, state: &State| state.workers() < 2 || state.has_newcomer(),
+            ),
+            Property::always(
+                "no caller doubts a server without a reason",
+                |_, state: &State| !state.has_doubted_in_vain,
+            ),
             Property::sometimes(
                 "a waiter gets the lock after the server lost its data",
                 |_, state: &State| {

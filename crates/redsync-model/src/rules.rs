@@ -1,4 +1,5 @@
-//! The rules that the model can break on purpose. A rule that can be broken unnoticed proves nothing.
+//! The rules that the model can break on purpose. A rule that can be broken unnoticed proves
+//! nothing.
 
 macro_rules! rules {
     ($($rule:ident, $mutant:literal, in $world:literal, $kept:literal, $broken:literal;)*) => {
@@ -18,8 +19,8 @@ macro_rules! rules {
     };
 }
 
-// The rule, the name of the mutant that breaks it, the smallest world in which the checker notices, the rule
-// in words, and what the mutant does instead.
+// The rule, the name of the mutant that breaks it, the smallest world in which the checker notices,
+// the rule in words, and what the mutant does instead.
 rules! {
     BoundsStartBeforeSending, "bound-from-the-answer", in "one-tries",
         "a lease counts from before the request is sent", "it counts from when the answer arrives";

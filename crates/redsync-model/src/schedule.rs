@@ -1,9 +1,9 @@
 //! A job that runs once at each time of a schedule.
 //!
-//! Callers come for any time at any moment, so their clocks are as wrong as can be. They decide by the
-//! library's [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may arrive after
-//! its caller has gone on. A node may restart, or be replaced in a failover: it then has none of its records,
-//! or lacks its last one.
+//! Callers come for any time at any moment, so their clocks are as wrong as can be. They decide by
+//! the library's [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may
+//! arrive after its caller has gone on. A node may restart, or be replaced in a failover: it then
+//! has none of its records, or lacks its last one.
 
 use std::time::Duration;
 
@@ -89,7 +89,9 @@ pub(crate) const ALL: [Schedule; 5] = [
 ];
 
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Schedule> {
-    ALL.into_iter().find(|world| world.name == name).map(|world| Schedule { broken, ..world })
+    ALL.into_iter()
+        .find(|world| world.name == name)
+        .map(|world| Schedule { broken, ..world })
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -136,11 +138,12 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Request {
     Idle,
-    /// A query reads the two records, and then the uptime. These are the number of steps done, and the
-    /// results.
+    /// A query reads the two records, and then the uptime. These are the number of steps done, and
+    /// the results.
     Query(u8, Node),
     Voted(Option<JobVote>),
-    /// A write looks at the records, releases the one at its place if there is one, and acquires that name.
+    /// A write looks at the records, releases the one at its place if there is one, and acquires
+    /// that name.
     Look,
     Release(usize, ScheduledTime),
     Acquire(usize),
@@ -186,7 +189,11 @@ impl Schedule {
             gap = 2 * TICK;
         }
         let time = u64::from(tick) * TICK;
-        ScheduledTime { time, until: time + gap, schedule: 0 }
+        ScheduledTime {
+            time,
+            until: time + gap,
+            schedule: 0,
+        }
     }
 
     fn clock(self, state: &State, node: usize) -> Duration {
@@ -196,15 +203,22 @@ impl Schedule {
     fn vote(self, state: &State, caller: usize, node: usize, mut read: Node) -> Option<JobVote> {
         let (call, mut clock) = (self.time_of(caller), self.clock(state, node));
         // A node that restarted in a tick did so after the start of that tick.
-        let up = |started: u8| Duration::from_secs((u64::from(state.now - started) * TICK).saturating_sub(1));
-        // One that has just started has not been up for any time, but then the clock has moved on a little.
+        let up = |started: u8| {
+            Duration::from_secs((u64::from(state.now - started) * TICK).saturating_sub(1))
+        };
+        // One that has just started has not been up for any time, but then the clock has moved on a
+        // little.
         if read.started == Some(state.now) {
             clock += Duration::from_secs(1);
         }
-        let mut uptime = read.started.map_or(Uptime::Unbroken, |started| Uptime::AtLeast(up(started)));
+        let mut uptime = read
+            .started
+            .map_or(Uptime::Unbroken, |started| Uptime::AtLeast(up(started)));
         match (self.broken, uptime) {
             (Some(Rule::RestartedNodesDoubt), _) => uptime = Uptime::Unbroken,
-            (Some(Rule::OlderRecordsRemoveNoDoubt), _) if read.runs != [None; 2] => uptime = Uptime::Unbroken,
+            (Some(Rule::OlderRecordsRemoveNoDoubt), _) if read.runs != [None; 2] => {
+                uptime = Uptime::Unbroken
+            }
             (Some(Rule::DoubtCoversTheLead), Uptime::AtLeast(up)) => {
                 uptime = Uptime::AtLeast(up + call.lead(self.at_most_once));
             }
@@ -219,7 +233,11 @@ impl Schedule {
     /// Applies the next request of `caller` on `node`.
     fn answer(self, state: &mut State, caller: usize, node: usize) {
         let (call, present) = (self.time_of(caller), state.nodes[node]);
-        let uptime_step = if self.keeps(Rule::UptimeFollowsTheRecords) { 2 } else { 0 };
+        let uptime_step = if self.keeps(Rule::UptimeFollowsTheRecords) {
+            2
+        } else {
+            0
+        };
         let runs = &mut state.nodes[node].runs;
         let request = match state.callers[caller].requests[node] {
             Request::Query(step, mut read) => {
@@ -236,21 +254,26 @@ impl Schedule {
                 }
             }
             Request::Look => {
-                let is_early = !call.too_early_by(self.clock(state, node), self.at_most_once).is_zero();
+                let is_early = !call
+                    .too_early_by(self.clock(state, node), self.at_most_once)
+                    .is_zero();
                 let place = match self.broken {
                     Some(Rule::RecordsAlternate) => call.place_among(present.runs).map(|_| 0),
-                    Some(Rule::LateWritesLeaveLaterRecords) => call.place_among(present.runs).or_else(|| {
-                        ScheduledTime::latest(present.runs)
-                            .filter(|(_, last)| *last != call)
-                            .map(|(at, _)| at)
-                    }),
+                    Some(Rule::LateWritesLeaveLaterRecords) => {
+                        call.place_among(present.runs).or_else(|| {
+                            ScheduledTime::latest(present.runs)
+                                .filter(|(_, last)| *last != call)
+                                .map(|(at, _)| at)
+                        })
+                    }
                     _ => call.place_among(present.runs),
                 };
                 match place {
-                    _ if is_early && self.keeps(Rule::NodesRefuseEarlyRecords) => Request::Written(false),
-                    Some(at) => {
-                        present.runs[at].map_or(Request::Acquire(at), |older| Request::Release(at, older))
+                    _ if is_early && self.keeps(Rule::NodesRefuseEarlyRecords) => {
+                        Request::Written(false)
                     }
+                    Some(at) => present.runs[at]
+                        .map_or(Request::Acquire(at), |older| Request::Release(at, older)),
                     None => Request::Written(true),
                 }
             }
@@ -276,17 +299,28 @@ impl Schedule {
     fn decide(self, state: &mut State, number: usize) -> Option<()> {
         let quorum = Quorum::of(self.clocks.len()).ok()?;
         let is_covered = state.callers.iter().enumerate().any(|(other, caller)| {
-            let has_had_turn = caller.has_succeeded || self.at_most_once && caller.phase != Phase::Waits;
+            let has_had_turn =
+                caller.has_succeeded || self.at_most_once && caller.phase != Phase::Waits;
             has_had_turn && other != number && self.time_of(other).time >= self.time_of(number).time
         });
         let caller = &mut state.callers[number];
-        let vote = |request: &Request| if let Request::Voted(vote) = request { Some(*vote) } else { None };
+        let vote = |request: &Request| {
+            if let Request::Voted(vote) = request {
+                Some(*vote)
+            } else {
+                None
+            }
+        };
         let replies: Vec<Option<JobVote>> = caller.requests.iter().filter_map(vote).collect();
         let votes: Vec<JobVote> = replies.iter().flatten().copied().collect();
         let has_all = replies.len() == self.clocks.len();
-        let written = caller.requests.iter().filter(|request| **request == Request::Written(true)).count();
-        let is_guess =
-            JobVote::is_presumed_due(&votes, quorum) && (has_all || !self.keeps(Rule::DoubtAwaitsAllNodes));
+        let written = caller
+            .requests
+            .iter()
+            .filter(|request| **request == Request::Written(true))
+            .count();
+        let is_guess = JobVote::is_presumed_due(&votes, quorum)
+            && (has_all || !self.keeps(Rule::DoubtAwaitsAllNodes));
         let phase = match (caller.phase, JobVote::decide(&votes, quorum)) {
             (Phase::Reads, Some(JobVote::Ran)) => {
                 state.fault = state.fault.or((!is_covered).then_some(Fault::Skipped));
@@ -294,26 +328,44 @@ impl Schedule {
             }
             (Phase::Reads, due) if due.is_some() || is_guess => {
                 caller.has_guessed = due.is_none();
-                let is_first = self.at_most_once == self.keeps(Rule::RecordsPrecedeOnlyIfAtMostOnce);
-                if is_first { Phase::Writes } else { Phase::Ready }
+                let is_first =
+                    self.at_most_once == self.keeps(Rule::RecordsPrecedeOnlyIfAtMostOnce);
+                if is_first {
+                    Phase::Writes
+                } else {
+                    Phase::Ready
+                }
             }
             (Phase::Reads, _) if has_all => Phase::Gone,
             (Phase::Writes, _) if written >= quorum.majority() => {
                 caller.is_recorded = true;
                 // The other nodes may get the write later.
-                caller.phase = if caller.has_started { Phase::Gone } else { Phase::Ready };
+                caller.phase = if caller.has_started {
+                    Phase::Gone
+                } else {
+                    Phase::Ready
+                };
                 return Some(());
             }
             _ => return None,
         };
         caller.phase = phase;
-        caller.requests.fill(if phase == Phase::Writes { Request::Look } else { Request::Idle });
+        caller.requests.fill(if phase == Phase::Writes {
+            Request::Look
+        } else {
+            Request::Idle
+        });
         Some(())
     }
 
     fn start(self, state: &mut State, number: usize) {
         let (time, has_guessed) = (self.time_of(number).time, state.callers[number].has_guessed);
-        let is_known = state.nodes.iter().flat_map(|node| node.runs).flatten().any(|run| run.time >= time);
+        let is_known = state
+            .nodes
+            .iter()
+            .flat_map(|node| node.runs)
+            .flatten()
+            .any(|run| run.time >= time);
         let is_repeated = state.callers.iter().enumerate().any(|(other, caller)| {
             let counts = self.at_most_once || caller.is_recorded && (!has_guessed || is_known);
             caller.has_started && self.time_of(other).time == time && counts
@@ -322,7 +374,10 @@ impl Schedule {
         if is_repeated && (self.at_most_once || state.losses == 0) {
             state.fault = Some(Fault::Repeated);
         }
-        (state.callers[number].phase, state.callers[number].has_started) = (Phase::Works, true);
+        (
+            state.callers[number].phase,
+            state.callers[number].has_started,
+        ) = (Phase::Works, true);
     }
 }
 
@@ -339,26 +394,50 @@ impl Model for Schedule {
             is_recorded: false,
             has_guessed: false,
         };
-        let (nodes, callers) = (vec![Node::default(); self.clocks.len()], vec![caller; self.calls.len()]);
-        vec![State { now: self.ticks.0, nodes, callers, holder: None, losses: 0, restarts: 0, fault: None }]
+        let (nodes, callers) = (
+            vec![Node::default(); self.clocks.len()],
+            vec![caller; self.calls.len()],
+        );
+        vec![State {
+            now: self.ticks.0,
+            nodes,
+            callers,
+            holder: None,
+            losses: 0,
+            restarts: 0,
+            fault: None,
+        }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         steps.extend((state.now < self.ticks.1).then_some(Step::Tick));
-        steps.extend((state.holder.is_some() && state.losses < self.losses).then_some(Step::LoseLock));
+        steps.extend(
+            (state.holder.is_some() && state.losses < self.losses).then_some(Step::LoseLock),
+        );
         for node in (0..self.clocks.len()).filter(|_| state.restarts < self.restarts) {
             steps.extend([true, false].map(|keeps_older| Step::Restart { node, keeps_older }));
         }
-        for (caller, Caller { phase, requests, .. }) in state.callers.iter().enumerate() {
+        for (
+            caller,
+            Caller {
+                phase, requests, ..
+            },
+        ) in state.callers.iter().enumerate()
+        {
             let is_open = |request: &Request| {
-                !matches!(request, Request::Idle | Request::Voted(_) | Request::Written(_))
+                !matches!(
+                    request,
+                    Request::Idle | Request::Voted(_) | Request::Written(_)
+                )
             };
             let open = (0..requests.len()).filter(|node| is_open(&requests[*node]));
             steps.extend(open.map(|node| Step::Answer { caller, node }));
             match phase {
                 Phase::Waits if state.holder.is_none() => steps.push(Step::Lock(caller)),
                 Phase::Ready => steps.push(Step::Start(caller)),
-                Phase::Works => steps.extend([true, false].map(|succeeds| Step::End { caller, succeeds })),
+                Phase::Works => {
+                    steps.extend([true, false].map(|succeeds| Step::End { caller, succeeds }))
+                }
                 _ => {}
             }
         }
@@ -371,13 +450,17 @@ impl Model for Schedule {
             Step::LoseLock => (state.holder, state.losses) = (None, state.losses + 1),
             Step::Lock(caller) => {
                 (state.holder, state.callers[caller].phase) = (Some(caller), Phase::Reads);
-                state.callers[caller].requests.fill(Request::Query(0, Node::default()));
+                state.callers[caller]
+                    .requests
+                    .fill(Request::Query(0, Node::default()));
             }
             Step::Answer { caller, node } => {
                 self.answer(&mut state, caller, node);
                 self.decide(&mut state, caller);
             }
-            Step::Start(caller) if state.holder == Some(caller) || !self.keeps(Rule::TimesStartWhileHeld) => {
+            Step::Start(caller)
+                if state.holder == Some(caller) || !self.keeps(Rule::TimesStartWhileHeld) =>
+            {
                 self.start(&mut state, caller);
             }
             Step::Start(caller) => state.callers[caller].phase = Phase::Gone,
@@ -390,15 +473,26 @@ impl Model for Schedule {
                 }
             }
             Step::Restart { node, keeps_older } => {
-                let mut runs = if keeps_older { state.nodes[node].runs } else { [None; 2] };
+                let mut runs = if keeps_older {
+                    state.nodes[node].runs
+                } else {
+                    [None; 2]
+                };
                 if let Some((last, _)) = ScheduledTime::latest(runs) {
                     runs[last] = None;
                 }
-                (state.nodes[node], state.restarts) =
-                    (Node { runs, started: Some(state.now) }, state.restarts + 1);
+                (state.nodes[node], state.restarts) = (
+                    Node {
+                        runs,
+                        started: Some(state.now),
+                    },
+                    state.restarts + 1,
+                );
             }
         }
-        state.holder.take_if(|holder| state.callers[*holder].phase == Phase::Gone);
+        state
+            .holder
+            .take_if(|holder| state.callers[*holder].phase == Phase::Gone);
         Some(state)
     }
 
@@ -412,15 +506,20 @@ impl Model for Schedule {
                 "a time is skipped only if it or a later one has had its run",
                 |_, state: &State| state.fault != Some(Fault::Skipped),
             ),
-            Property::always("no write takes the latest record from a node", |_, state: &State| {
-                state.fault != Some(Fault::Forgot)
-            }),
+            Property::always(
+                "no write takes the latest record from a node",
+                |_, state: &State| state.fault != Some(Fault::Forgot),
+            ),
             Property::sometimes(
                 "the last time runs and is recorded, despite all faults",
                 |world: &Self, state: &State| {
-                    let has_all_faults = state.restarts == world.restarts && state.losses == world.losses;
+                    let has_all_faults =
+                        state.restarts == world.restarts && state.losses == world.losses;
                     has_all_faults
-                        && state.callers.last().is_some_and(|last| last.has_succeeded && last.is_recorded)
+                        && state
+                            .callers
+                            .last()
+                            .is_some_and(|last| last.has_succeeded && last.is_recorded)
                 },
             ),
         ]
@@ -434,14 +533,28 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
         Step::Tick => "five minutes pass".to_owned(),
         Step::Lock(caller) => format!("{} gets the lock, and reads the records", name(caller)),
         Step::LoseLock => "the lock is lost".to_owned(),
-        Step::Answer { caller, node } => format!("node {node} applies a request of {}", name(caller)),
+        Step::Answer { caller, node } => {
+            format!("node {node} applies a request of {}", name(caller))
+        }
         Step::Start(caller) => format!("{} starts the job, if it holds the lock", name(caller)),
-        Step::End { caller, succeeds: true } => format!("the job of {} succeeds", name(caller)),
-        Step::End { caller, succeeds: false } => format!("the job of {} fails", name(caller)),
-        Step::Restart { node, keeps_older: true } => {
+        Step::End {
+            caller,
+            succeeds: true,
+        } => format!("the job of {} succeeds", name(caller)),
+        Step::End {
+            caller,
+            succeeds: false,
+        } => format!("the job of {} fails", name(caller)),
+        Step::Restart {
+            node,
+            keeps_older: true,
+        } => {
             format!("node {node} is replaced, and lacks its last record")
         }
-        Step::Restart { node, keeps_older: false } => format!("node {node} restarts without its data"),
+        Step::Restart {
+            node,
+            keeps_older: false,
+        } => format!("node {node} restarts without its data"),
     };
     path.into_actions().into_iter().map(words).collect()
 }

@@ -1,11 +1,12 @@
 //! A semaphore: two slots on three nodes, and callers that want one or both.
 //!
-//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door* and for as many slots
-//! as it needs, all at once. If it gets the door and not all of the slots, it waits behind the door for any
-//! slot on each node. Without the door, it gives everything back and waits for the door.
+//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door* and for as
+//! many slots as it needs, all at once. If it gets the door and not all of the slots, it waits
+//! behind the door for any slot on each node. Without the door, it gives everything back and waits
+//! for the door.
 //!
-//! The door is a lock with a queue by tickets: the other models check that. A client may lose it while it
-//! waits for slots.
+//! The door is a lock with a queue by tickets: the other models check that. A client may lose it
+//! while it waits for slots.
 
 use std::array::from_fn;
 
@@ -56,7 +57,10 @@ pub(crate) const ALL: [Semaphore; 2] = [
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Semaphore> {
     ALL.into_iter()
         .find(|semaphore| semaphore.name == name)
-        .map(|semaphore| Semaphore { broken, ..semaphore })
+        .map(|semaphore| Semaphore {
+            broken,
+            ..semaphore
+        })
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -84,8 +88,8 @@ struct Caller {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
-    /// It asks for the door and for its first slots. The nodes with this mark have answered, and so has the
-    /// door's queue if the last mark is there.
+    /// It asks for the door and for its first slots. The nodes with this mark have answered, and so
+    /// has the door's queue if the last mark is there.
     Asks([bool; NODES + 1]),
     /// It waits for the door.
     Waits,
@@ -124,14 +128,16 @@ impl Semaphore {
         let has = |node: usize, slot: usize| state.nodes[node][slot].is_of(caller);
         let needed = self.first[caller].len();
         if self.keeps(Rule::PermitsAreLocks) {
-            let is_held = |slot: &usize| (0..NODES).filter(|node| has(*node, *slot)).count() >= MAJORITY;
+            let is_held =
+                |slot: &usize| (0..NODES).filter(|node| has(*node, *slot)).count() >= MAJORITY;
             return (0..SLOTS).filter(is_held).count() >= needed;
         }
         let admits = |node: &usize| (0..SLOTS).filter(|slot| has(*node, *slot)).count() >= needed;
         (0..NODES).filter(admits).count() >= MAJORITY
     }
 
-    /// Lets a caller work if it has what it needs. It gives back what it does not need, and leaves the door.
+    /// Lets a caller work if it has what it needs. It gives back what it does not need, and leaves
+    /// the door.
     fn go_on(self, state: &mut State, caller: usize) {
         if !self.is_complete(state, caller) {
             return;
@@ -140,10 +146,18 @@ impl Semaphore {
         state.leave_door(caller);
         if self.keeps(Rule::PermitsAreLocks) {
             let is_held = |slot: &usize| {
-                (0..NODES).filter(|node| state.nodes[*node][*slot].is_of(caller)).count() >= MAJORITY
+                (0..NODES)
+                    .filter(|node| state.nodes[*node][*slot].is_of(caller))
+                    .count()
+                    >= MAJORITY
             };
-            let kept: Vec<usize> = (0..SLOTS).filter(is_held).take(self.first[caller].len()).collect();
-            (0..SLOTS).filter(|slot| !kept.contains(slot)).for_each(|slot| state.give_back(caller, slot));
+            let kept: Vec<usize> = (0..SLOTS)
+                .filter(is_held)
+                .take(self.first[caller].len())
+                .collect();
+            (0..SLOTS)
+                .filter(|slot| !kept.contains(slot))
+                .for_each(|slot| state.give_back(caller, slot));
         }
     }
 
@@ -203,7 +217,10 @@ impl State {
     }
 
     fn is_any_free(&self) -> bool {
-        self.nodes.iter().flatten().any(|lease| lease.holder.is_none() || lease.is_returned)
+        self.nodes
+            .iter()
+            .flatten()
+            .any(|lease| lease.holder.is_none() || lease.is_returned)
     }
 }
 
@@ -212,13 +229,26 @@ impl Model for Semaphore {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let caller = Caller { stage: Stage::Asks([false; NODES + 1]), rounds: 0 };
-        vec![State { callers: [caller; CALLERS], ..State::default() }]
+        let caller = Caller {
+            stage: Stage::Asks([false; NODES + 1]),
+            rounds: 0,
+        };
+        vec![State {
+            callers: [caller; CALLERS],
+            ..State::default()
+        }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        let first_waiter = state.callers.iter().position(|caller| caller.stage == Stage::Waits);
-        steps.extend(first_waiter.filter(|_| state.door.is_none()).map(Step::Enter));
+        let first_waiter = state
+            .callers
+            .iter()
+            .position(|caller| caller.stage == Stage::Waits);
+        steps.extend(
+            first_waiter
+                .filter(|_| state.door.is_none())
+                .map(Step::Enter),
+        );
         for (number, caller) in state.callers.iter().enumerate() {
             match caller.stage {
                 Stage::Asks(answered) => {
@@ -256,7 +286,9 @@ impl Model for Semaphore {
                 self.answer(&mut state, caller, NODES);
             }
             Step::Ask(caller, node) => {
-                self.first[caller].iter().for_each(|slot| state.take(caller, node, *slot));
+                self.first[caller]
+                    .iter()
+                    .for_each(|slot| state.take(caller, node, *slot));
                 self.answer(&mut state, caller, node);
             }
             Step::Enter(caller) => {
@@ -269,9 +301,16 @@ impl Model for Semaphore {
             }
             Step::Release(node, slot) => state.nodes[node][slot] = Lease::default(),
             Step::Yield(caller) => {
-                let count =
-                    |slot: &usize| state.nodes.iter().filter(|node| node[*slot].is_of(caller)).count();
-                let fewer = (0..SLOTS).filter(|slot| count(slot) > 0).min_by_key(count)?;
+                let count = |slot: &usize| {
+                    state
+                        .nodes
+                        .iter()
+                        .filter(|node| node[*slot].is_of(caller))
+                        .count()
+                };
+                let fewer = (0..SLOTS)
+                    .filter(|slot| count(slot) > 0)
+                    .min_by_key(count)?;
                 state.give_back(caller, fewer);
                 self.collect(&mut state, caller);
             }
@@ -294,25 +333,53 @@ impl Model for Semaphore {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             // SAFETY: the limit.
-            Property::always("no more permits than slots are in use", |world: &Self, state: &State| {
-                let working = (0..CALLERS).filter(|caller| state.callers[*caller].stage == Stage::Works);
-                working.map(|caller| world.first[caller].len()).sum::<usize>() <= SLOTS
-            }),
-            Property::always("some caller can go on until all are done", |world: &Self, state: &State| {
-                let mut steps = Vec::new();
-                world.actions(state, &mut steps);
-                steps.iter().any(|step| !matches!(step, Step::LoseDoor(..)))
-                    || state.callers.iter().all(|caller| caller.stage == Stage::Done)
-            }),
+            Property::always(
+                "no more permits than slots are in use",
+                |world: &Self, state: &State| {
+                    let working =
+                        (0..CALLERS).filter(|caller| state.callers[*caller].stage == Stage::Works);
+                    working
+                        .map(|caller| world.first[caller].len())
+                        .sum::<usize>()
+                        <= SLOTS
+                },
+            ),
+            Property::always(
+                "some caller can go on until all are done",
+                |world: &Self, state: &State| {
+                    let mut steps = Vec::new();
+                    world.actions(state, &mut steps);
+                    steps.iter().any(|step| !matches!(step, Step::LoseDoor(..)))
+                        || state
+                            .callers
+                            .iter()
+                            .all(|caller| caller.stage == Stage::Done)
+                },
+            ),
             // With the property above, everybody gets a permit in the end.
-            Property::always("a caller waits for slots once, and again after a loss", |_, state: &State| {
-                state.callers.iter().all(|caller| caller.rounds <= 1 + state.losses)
-            }),
-            Property::sometimes("gets its slots with the first requests", |_, state: &State| {
-                state.callers.iter().any(|caller| caller.stage == Stage::Works && caller.rounds == 0)
-            }),
+            Property::always(
+                "a caller waits for slots once, and again after a loss",
+                |_, state: &State| {
+                    state
+                        .callers
+                        .iter()
+                        .all(|caller| caller.rounds <= 1 + state.losses)
+                },
+            ),
+            Property::sometimes(
+                "gets its slots with the first requests",
+                |_, state: &State| {
+                    state
+                        .callers
+                        .iter()
+                        .any(|caller| caller.stage == Stage::Works && caller.rounds == 0)
+                },
+            ),
             Property::sometimes("works after a loss of the door", |_, state: &State| {
-                state.callers.iter().any(|caller| caller.stage == Stage::Works && caller.rounds == 2)
+                state
+                    .callers
+                    .iter()
+                    .any(|caller| caller.stage == Stage::Works && caller.rounds == 2)
             }),
         ]
     }
@@ -329,22 +396,47 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
         let what = match step {
             Step::AskForDoor(number) => format!("{} asks for the door", caller(number)),
             Step::Ask(number, node) => {
-                format!("{} asks node {} for its first slots", caller(number), node + 1)
+                format!(
+                    "{} asks node {} for its first slots",
+                    caller(number),
+                    node + 1
+                )
             }
             Step::Enter(number) => format!("{} gets the door", caller(number)),
             Step::Grant(number, node, slot) => {
-                format!("node {} grants slot {} to {}", node + 1, slot + 1, caller(number))
+                format!(
+                    "node {} grants slot {} to {}",
+                    node + 1,
+                    slot + 1,
+                    caller(number)
+                )
             }
-            Step::Release(node, slot) => format!("slot {} is released on node {}", slot + 1, node + 1),
+            Step::Release(node, slot) => {
+                format!("slot {} is released on node {}", slot + 1, node + 1)
+            }
             Step::Yield(number) => {
-                format!("{} gives back the slot of which it has fewer leases", caller(number))
+                format!(
+                    "{} gives back the slot of which it has fewer leases",
+                    caller(number)
+                )
             }
-            Step::Finish(number) => format!("{} has done its work, and releases its slots", caller(number)),
+            Step::Finish(number) => format!(
+                "{} has done its work, and releases its slots",
+                caller(number)
+            ),
             Step::LoseDoor(number) => format!("{} loses the door", caller(number)),
         };
-        let holders: [String; NODES] =
-            from_fn(|node| after.nodes[node].iter().map(|lease| lease.holder.map_or("-", caller)).collect());
+        let holders: [String; NODES] = from_fn(|node| {
+            after.nodes[node]
+                .iter()
+                .map(|lease| lease.holder.map_or("-", caller))
+                .collect()
+        });
         format!("{what} [{}]", holders.join(" "))
     };
-    path.into_actions().into_iter().zip(&states[1..]).map(words).collect()
+    path.into_actions()
+        .into_iter()
+        .zip(&states[1..])
+        .map(words)
+        .collect()
 }

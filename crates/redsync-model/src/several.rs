@@ -1,12 +1,12 @@
 //! Several names at once.
 //!
-//! A caller first asks for all its names at once. If some are taken, it keeps the names before the first of
-//! them, in their order, and gives the others back. It then waits in the queue for each missing name in turn.
-//! So it only waits for a name that comes after all that it keeps, and no circle of waiting callers can
-//! arise.
+//! A caller first asks for all its names at once. If some are taken, it keeps the names before the
+//! first of them, in their order, and gives the others back. It then waits in the queue for each
+//! missing name in turn. So it only waits for a name that comes after all that it keeps, and no
+//! circle of waiting callers can arise.
 //!
-//! Three callers want two of three names each. Each name is a lock on one node, with a queue by tickets: the
-//! other models check that. A client may lose one name while it waits for another.
+//! Three callers want two of three names each. Each name is a lock on one node, with a queue by
+//! tickets: the other models check that. A client may lose one name while it waits for another.
 
 use std::array::from_fn;
 
@@ -97,7 +97,9 @@ impl Several {
     }
 
     fn next_name(self, state: &State, caller: usize) -> Option<usize> {
-        self.names(caller).into_iter().find(|name| !state.callers[caller].has[*name])
+        self.names(caller)
+            .into_iter()
+            .find(|name| !state.callers[caller].has[*name])
     }
 
     /// Gives back the names that a caller has after its first missing one.
@@ -110,16 +112,24 @@ impl Several {
     /// Lets a caller that got an answer work, or go on with its next name.
     fn go_on(self, state: &mut State, caller: usize) {
         let is_complete = self.next_name(state, caller).is_none();
-        state.callers[caller].stage = if is_complete { Stage::Works } else { Stage::GoesOn };
+        state.callers[caller].stage = if is_complete {
+            Stage::Works
+        } else {
+            Stage::GoesOn
+        };
     }
 
     /// Frees `name`, or hands it to the waiter with the lowest ticket.
     fn free(self, state: &mut State, name: usize) {
         let waits = |caller: &usize| {
-            state.callers[*caller].stage == Stage::Waits && self.next_name(state, *caller) == Some(name)
+            state.callers[*caller].stage == Stage::Waits
+                && self.next_name(state, *caller) == Some(name)
         };
         let next = (0..CALLERS).find(waits);
-        state.locks[name] = Lock { holder: next, is_returned: false };
+        state.locks[name] = Lock {
+            holder: next,
+            is_returned: false,
+        };
         if let Some(next) = next {
             state.callers[next].has[name] = true;
             self.go_on(state, next);
@@ -130,7 +140,9 @@ impl Several {
     fn settle(self, state: &mut State, caller: usize) {
         if self.next_name(state, caller).is_some() {
             if !self.keeps(Rule::ConflictsKeepAPrefix) {
-                GIVEN[caller].into_iter().for_each(|name| state.give_back(caller, name));
+                GIVEN[caller]
+                    .into_iter()
+                    .for_each(|name| state.give_back(caller, name));
                 state.callers[caller].stage = Stage::Asks([false; NAMES]);
                 return;
             }
@@ -170,8 +182,14 @@ impl Model for Several {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let caller = Caller { stage: Stage::Asks([false; NAMES]), ..Caller::default() };
-        vec![State { callers: [caller; CALLERS], ..State::default() }]
+        let caller = Caller {
+            stage: Stage::Asks([false; NAMES]),
+            ..Caller::default()
+        };
+        vec![State {
+            callers: [caller; CALLERS],
+            ..State::default()
+        }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -186,11 +204,18 @@ impl Model for Several {
                 Stage::Waits | Stage::Done => {}
             }
             if matches!(caller.stage, Stage::GoesOn | Stage::Waits) && state.losses < LOSSES {
-                steps
-                    .extend((0..NAMES).filter(|name| caller.has[*name]).map(|name| Step::Lose(number, name)));
+                steps.extend(
+                    (0..NAMES)
+                        .filter(|name| caller.has[*name])
+                        .map(|name| Step::Lose(number, name)),
+                );
             }
         }
-        steps.extend((0..NAMES).filter(|name| state.locks[*name].is_returned).map(Step::Release));
+        steps.extend(
+            (0..NAMES)
+                .filter(|name| state.locks[*name].is_returned)
+                .map(Step::Release),
+        );
     }
 
     fn next_state(&self, before: &State, step: Step) -> Option<State> {
@@ -214,7 +239,9 @@ impl Model for Several {
             }
             Step::Release(name) => self.free(&mut state, name),
             Step::Finish(caller) => {
-                GIVEN[caller].into_iter().for_each(|name| state.give_back(caller, name));
+                GIVEN[caller]
+                    .into_iter()
+                    .for_each(|name| state.give_back(caller, name));
                 state.callers[caller].stage = Stage::Done;
             }
             Step::Lose(caller, name) => {
@@ -233,32 +260,61 @@ impl Model for Several {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             // SAFETY: mutual exclusion.
-            Property::always("one caller works under a name at a time", |_, state: &State| {
-                let workers = |name| (0..CALLERS).filter(|caller| state.works_under(*caller, name)).count();
-                (0..NAMES).all(|name| workers(name) <= 1)
-            }),
-            Property::always("some caller can go on until all are done", |world: &Self, state: &State| {
-                let mut steps = Vec::new();
-                world.actions(state, &mut steps);
-                steps.iter().any(|step| !matches!(step, Step::Lose(..)))
-                    || state.callers.iter().all(|caller| caller.stage == Stage::Done)
-            }),
+            Property::always(
+                "one caller works under a name at a time",
+                |_, state: &State| {
+                    let workers = |name| {
+                        (0..CALLERS)
+                            .filter(|caller| state.works_under(*caller, name))
+                            .count()
+                    };
+                    (0..NAMES).all(|name| workers(name) <= 1)
+                },
+            ),
+            Property::always(
+                "some caller can go on until all are done",
+                |world: &Self, state: &State| {
+                    let mut steps = Vec::new();
+                    world.actions(state, &mut steps);
+                    steps.iter().any(|step| !matches!(step, Step::Lose(..)))
+                        || state
+                            .callers
+                            .iter()
+                            .all(|caller| caller.stage == Stage::Done)
+                },
+            ),
             // With the property above, every call ends.
-            Property::always("a caller asks for a name twice, and again after a loss", |_, state: &State| {
-                state.callers.iter().flat_map(|caller| caller.requests).all(|times| times <= 2 + state.losses)
-            }),
+            Property::always(
+                "a caller asks for a name twice, and again after a loss",
+                |_, state: &State| {
+                    state
+                        .callers
+                        .iter()
+                        .flat_map(|caller| caller.requests)
+                        .all(|times| times <= 2 + state.losses)
+                },
+            ),
             Property::sometimes("gets all names at once", |_, state: &State| {
                 state
                     .callers
                     .iter()
                     .any(|it| it.stage == Stage::Works && it.requests.iter().all(|it| *it < 2))
             }),
-            Property::sometimes("keeps a name while it waits for another", |_, state: &State| {
-                state.callers.iter().any(|caller| caller.stage == Stage::Waits && caller.has.contains(&true))
-            }),
+            Property::sometimes(
+                "keeps a name while it waits for another",
+                |_, state: &State| {
+                    state
+                        .callers
+                        .iter()
+                        .any(|caller| caller.stage == Stage::Waits && caller.has.contains(&true))
+                },
+            ),
             Property::sometimes("works after a loss", |_, state: &State| {
                 let has_lost = |caller: &Caller| caller.requests.contains(&3);
-                state.callers.iter().any(|caller| caller.stage == Stage::Works && has_lost(caller))
+                state
+                    .callers
+                    .iter()
+                    .any(|caller| caller.stage == Stage::Works && has_lost(caller))
             }),
         ]
     }
@@ -272,12 +328,21 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
         let what = match step {
             Step::Ask(number, name) => format!("{} asks for name {}", caller(number), name + 1),
             Step::Enter(number) => format!("{} asks for its next name", caller(number)),
-            Step::Release(name) => format!("name {} is released; the first waiter gets it", name + 1),
-            Step::Finish(number) => format!("{} has done its work, and releases its names", caller(number)),
+            Step::Release(name) => {
+                format!("name {} is released; the first waiter gets it", name + 1)
+            }
+            Step::Finish(number) => format!(
+                "{} has done its work, and releases its names",
+                caller(number)
+            ),
             Step::Lose(number, name) => format!("{} loses name {}", caller(number), name + 1),
         };
         let holders: [&str; NAMES] = from_fn(|name| after.locks[name].holder.map_or("-", caller));
         format!("{what} [{}]", holders.join(" "))
     };
-    path.into_actions().into_iter().zip(&states[1..]).map(words).collect()
+    path.into_actions()
+        .into_iter()
+        .zip(&states[1..])
+        .map(words)
+        .collect()
 }

@@ -12,7 +12,12 @@ use crate::world::{State, World};
 /// The steps of `path`, after those that the world begins with.
 pub(crate) fn steps(world: &World, path: Path<State, Action>) -> Vec<String> {
     let mut state = world.first();
-    let actions = world.configuration.prelude.iter().copied().chain(path.into_actions());
+    let actions = world
+        .configuration
+        .prelude
+        .iter()
+        .copied()
+        .chain(path.into_actions());
     let lines = actions.map(|action| {
         let after = world.after(&state, action);
         let before = std::mem::replace(&mut state, after);
@@ -24,7 +29,12 @@ pub(crate) fn steps(world: &World, path: Path<State, Action>) -> Vec<String> {
 fn happened(world: &World, state: &State, action: Action) -> String {
     let applied = |client: u8, node: u8, request: &Request| {
         let said = world.apply(&mut state.clone(), client, node, *request, true);
-        format!("node {} applies {}: {}", node + 1, asked(client, request), answered(said))
+        format!(
+            "node {} applies {}: {}",
+            node + 1,
+            asked(client, request),
+            answered(said)
+        )
     };
     match action {
         Action::Tick => format!("a tick passes: it is {}", state.now + 1),
@@ -34,15 +44,27 @@ fn happened(world: &World, state: &State, action: Action) -> String {
             applied(client, node, &state.link(client, node).requests[0]) + "; the answer is slow"
         }
         Action::ApplyStray(client, node, stray) => {
-            applied(client, node, &state.link(client, node).strays[usize::from(stray)])
-                + "; no client receives that"
+            applied(
+                client,
+                node,
+                &state.link(client, node).strays[usize::from(stray)],
+            ) + "; no client receives that"
         }
         Action::Hear(client, node, answer) => {
             let Answer { request, said } = state.link(client, node).answers[usize::from(answer)];
-            format!("node {} has answered {}: {}", node + 1, asked(client, &request), answered(said))
+            format!(
+                "node {} has answered {}: {}",
+                node + 1,
+                asked(client, &request),
+                answered(said)
+            )
         }
         Action::HearPush(push) => match state.pushes[usize::from(push)].told {
-            Told::Granted { client: ClientId(client), round, .. } => {
+            Told::Granted {
+                client: ClientId(client),
+                round,
+                ..
+            } => {
                 format!("{} receives the push for round {round}", name(client))
             }
             Told::Freed { .. } => String::new(),
@@ -52,10 +74,18 @@ fn happened(world: &World, state: &State, action: Action) -> String {
         Action::Extend(client) => format!("{} extends its leases", name(client)),
         Action::Release(client) => format!("{} releases its leases and places", name(client)),
         Action::Break(client, node) => {
-            format!("the connection of {} to node {} breaks", name(client), node + 1)
+            format!(
+                "the connection of {} to node {} breaks",
+                name(client),
+                node + 1
+            )
         }
         Action::Forge(client, node) => {
-            format!("another program sends {} a push in the name of node {}", name(client), node + 1)
+            format!(
+                "another program sends {} a push in the name of node {}",
+                name(client),
+                node + 1
+            )
         }
         Action::Crash(client) => format!("{} crashes", name(client)),
         Action::Restart(node, true) => format!("node {} restarts", node + 1),
@@ -63,26 +93,47 @@ fn happened(world: &World, state: &State, action: Action) -> String {
     }
 }
 
-/// What clients and nodes did at once: how far each client has come, and which leases were handed over.
+/// What clients and nodes did at once: how far each client has come, and which leases were handed
+/// over.
 fn followed(before: &State, after: &State) -> String {
     let mut words = String::new();
     for client in after.clients() {
         let progress = |state: &State| {
             let attempts = &state.client(client).attempts;
-            (attempts.len(), attempts.last().map(|attempt| (attempt.course.phase(), attempt.fence)))
+            (
+                attempts.len(),
+                attempts
+                    .last()
+                    .map(|attempt| (attempt.course.phase(), attempt.fence)),
+            )
         };
         if let (tokens, Some((phase, fence))) = progress(after)
             && progress(before) != progress(after)
         {
-            words +=
-                &format!("; {} is {phase:?} with token {tokens}{}", name(client), number(", fence ", fence));
+            words += &format!(
+                "; {} is {phase:?} with token {tokens}{}",
+                name(client),
+                number(", fence ", fence)
+            );
         }
     }
-    for push in after.pushes.iter().filter(|push| !before.pushes.iter().any(|other| other.told == push.told))
+    for push in after
+        .pushes
+        .iter()
+        .filter(|push| !before.pushes.iter().any(|other| other.told == push.told))
     {
-        if let Told::Granted { client, round, fence, .. } = push.told {
+        if let Told::Granted {
+            client,
+            round,
+            fence,
+            ..
+        } = push.told
+        {
             let counted = number(", counter ", fence);
-            words += &format!("; it grants the lease to {}, by round {round}{counted}", name(client.0));
+            words += &format!(
+                "; it grants the lease to {}, by round {round}{counted}",
+                name(client.0)
+            );
         }
     }
     words
@@ -104,7 +155,9 @@ fn answered(said: Said) -> String {
         Said::Acquired(Acquired::Granted(fence)) | Said::Placed(Placed::Granted(fence)) => {
             format!("granted{}", number(", counter ", fence))
         }
-        Said::Extended(Extended::Extended(fence)) => format!("extended{}", number(", counter ", fence)),
+        Said::Extended(Extended::Extended(fence)) => {
+            format!("extended{}", number(", counter ", fence))
+        }
         Said::Acquired(said) => format!("{said:?}"),
         Said::Placed(said) => format!("{said:?}"),
         Said::Extended(said) => format!("{said:?}"),
@@ -116,9 +169,12 @@ fn name(client: u8) -> char {
     char::from(b'A' + client)
 }
 
-/// `words` and a fence, in ticks and millionths: `2+1` is one more than a node's clock shows at tick 2.
+/// `words` and a fence, in ticks and millionths: `2+1` is one more than a node's clock shows at
+/// tick 2.
 fn number(words: &str, fence: Option<Fence>) -> String {
-    let Some(fence) = fence else { return String::new() };
+    let Some(fence) = fence else {
+        return String::new();
+    };
     let tick = (micros(1) - micros(0)).cast_signed();
     let since = fence.as_i64() - micros(0).cast_signed();
     match since.rem_euclid(tick) {

@@ -1,8 +1,8 @@
 //! Callers that try a free lock at the same moment.
 //!
-//! Three callers ask three nodes, of which one may be down. A caller without a majority releases what it got.
-//! The library's [`Race`] then decides if it asks again. The winner keeps the lock. Pauses are left out, so a
-//! caller may ask again any number of times.
+//! Three callers ask three nodes, of which one may be down. A caller without a majority releases
+//! what it got. The library's [`Race`] then decides if it asks again. The winner keeps the lock.
+//! Pauses are left out, so a caller may ask again any number of times.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -36,7 +36,8 @@ struct Caller {
     has_repeated: bool,
     /// The tokens that nodes have named in answer to its present request.
     refusals: [Option<usize>; NODES],
-    /// How many nodes have got its present request or release. Each caller is nearest to another node.
+    /// How many nodes have got its present request or release. Each caller is nearest to another
+    /// node.
     reached: usize,
 }
 
@@ -55,8 +56,8 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Step(usize);
 
-/// The first token of each caller, then the one of its latest repeat, then one for each node in place of
-/// those between. A token's number is its time.
+/// The first token of each caller, then the one of its latest repeat, then one for each node in
+/// place of those between. A token's number is its time.
 static TOKENS: LazyLock<Vec<Token>> = LazyLock::new(|| {
     let owner = OwnerLabel::of_process("model", 1);
     (0..((2 + NODES) * CALLERS) as u64)
@@ -66,12 +67,17 @@ static TOKENS: LazyLock<Vec<Token>> = LazyLock::new(|| {
 
 impl Tries {
     pub(crate) const NAME: &str = "simultaneous-tries";
-    pub(crate) const WORDS: &str = "three callers try a free lock on three nodes, of which one may be down";
+    pub(crate) const WORDS: &str =
+        "three callers try a free lock on three nodes, of which one may be down";
 
     /// What the caller `number` does when all nodes have answered.
     fn judge(self, state: &State, number: usize) -> Option<Stage> {
         let (caller, quorum) = (state.callers[number], Quorum::of(NODES).ok()?);
-        let named = caller.refusals.into_iter().flatten().map(|token| Some(TOKENS[token].as_str()));
+        let named = caller
+            .refusals
+            .into_iter()
+            .flatten()
+            .map(|token| Some(TOKENS[token].as_str()));
         let refusals: Vec<_> = named.chain(state.is_last_down.then_some(None)).collect();
         if refusals.len() <= quorum.tolerated() {
             return Some(Stage::Holds);
@@ -81,21 +87,29 @@ impl Tries {
             _ => number,
         };
         let outlook = Race::new(began as u64, false, Duration::ZERO).outlook(quorum, &refusals);
-        let asks_again = outlook == Outlook::Split && self.broken != Some(Rule::SplitVotesAreSettled);
+        let asks_again =
+            outlook == Outlook::Split && self.broken != Some(Rule::SplitVotesAreSettled);
         Some(Stage::Releases { asks_again })
     }
 }
 
 impl State {
     fn token(&self, number: usize) -> usize {
-        number + if self.callers[number].has_repeated { CALLERS } else { 0 }
+        number
+            + if self.callers[number].has_repeated {
+                CALLERS
+            } else {
+                0
+            }
     }
 
-    /// Renames `token` in all answers, so that its number can stand for a new token. That keeps the world
-    /// finite.
+    /// Renames `token` in all answers, so that its number can stand for a new token. That keeps the
+    /// world finite.
     fn retire(&mut self, token: usize) {
-        for (node, refusal) in
-            self.callers.iter_mut().flat_map(|caller| caller.refusals.iter_mut().enumerate())
+        for (node, refusal) in self
+            .callers
+            .iter_mut()
+            .flat_map(|caller| caller.refusals.iter_mut().enumerate())
         {
             if *refusal == Some(token) {
                 *refusal = Some(token + (1 + node) * CALLERS);
@@ -104,7 +118,10 @@ impl State {
     }
 
     fn count(&self, stage: Stage) -> usize {
-        self.callers.iter().filter(|caller| caller.stage == stage).count()
+        self.callers
+            .iter()
+            .filter(|caller| caller.stage == stage)
+            .count()
     }
 
     fn next_node(&self, number: usize) -> usize {
@@ -117,11 +134,17 @@ impl Model for Tries {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        [false, true].map(|is_last_down| State { is_last_down, ..State::default() }).into()
+        [false, true]
+            .map(|is_last_down| State {
+                is_last_down,
+                ..State::default()
+            })
+            .into()
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        let is_busy = |number: &usize| !matches!(state.callers[*number].stage, Stage::Holds | Stage::GaveUp);
+        let is_busy =
+            |number: &usize| !matches!(state.callers[*number].stage, Stage::Holds | Stage::GaveUp);
         steps.extend((0..CALLERS).filter(is_busy).map(Step));
     }
 
@@ -137,7 +160,11 @@ impl Model for Tries {
         }
         caller.reached += 1;
         if caller.reached == NODES {
-            let Caller { stage, has_repeated, .. } = *caller;
+            let Caller {
+                stage,
+                has_repeated,
+                ..
+            } = *caller;
             let (stage, has_repeated) = match stage {
                 Stage::Asks => (self.judge(&state, number)?, has_repeated),
                 Stage::Releases { asks_again: true } => (Stage::Asks, true),
@@ -146,7 +173,11 @@ impl Model for Tries {
             if stage == Stage::Asks {
                 state.retire(number + CALLERS);
             }
-            state.callers[number] = Caller { stage, has_repeated, ..Caller::default() };
+            state.callers[number] = Caller {
+                stage,
+                has_repeated,
+                ..Caller::default()
+            };
         }
         Some(state)
     }
@@ -157,9 +188,14 @@ impl Model for Tries {
                 state.count(Stage::GaveUp) < CALLERS
             }),
             // SAFETY: mutual exclusion.
-            Property::always("at most one caller wins", |_, state: &State| state.count(Stage::Holds) <= 1),
+            Property::always("at most one caller wins", |_, state: &State| {
+                state.count(Stage::Holds) <= 1
+            }),
             Property::sometimes("wins after a split vote", |_, state: &State| {
-                state.callers.iter().any(|caller| caller.stage == Stage::Holds && caller.has_repeated)
+                state
+                    .callers
+                    .iter()
+                    .any(|caller| caller.stage == Stage::Holds && caller.has_repeated)
             }),
         ]
     }
@@ -169,8 +205,16 @@ impl Model for Tries {
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |(state, step): (State, Option<Step>)| {
         let Step(number) = step?;
-        let what = if state.callers[number].stage == Stage::Asks { "asks" } else { "releases on" };
-        Some(format!("{} {what} node {}", ["A", "B", "C"][number], state.next_node(number) + 1))
+        let what = if state.callers[number].stage == Stage::Asks {
+            "asks"
+        } else {
+            "releases on"
+        };
+        Some(format!(
+            "{} {what} node {}",
+            ["A", "B", "C"][number],
+            state.next_node(number) + 1
+        ))
     };
     path.into_vec().into_iter().filter_map(words).collect()
 }

@@ -1,9 +1,9 @@
 //! The messages between clients and nodes.
 //!
-//! Each client has one connection to each node. The node applies its requests in order. The client may
-//! receive the answers in any order, and pushes at any time. Once a connection breaks, or a client crashes,
-//! its requests are strays: the node may apply them at any later time, or never, and no client receives the
-//! answers.
+//! Each client has one connection to each node. The node applies its requests in order. The client
+//! may receive the answers in any order, and pushes at any time. Once a connection breaks, or a
+//! client crashes, its requests are strays: the node may apply them at any later time, or never,
+//! and no client receives the answers.
 
 use redsync_proto::leases::RequestNumber;
 
@@ -42,8 +42,8 @@ pub(crate) enum What {
     Extend,
     Retake,
     Release,
-    /// Release a lease that the node pushed to a client that did not want it. The client does not wait for
-    /// the answer.
+    /// Release a lease that the node pushed to a client that did not want it. The client does not
+    /// wait for the answer.
     PassOn,
 }
 
@@ -79,6 +79,8 @@ impl Link {
 
     /// The requests whose answers the client has not received.
     pub(crate) fn unheard(&self) -> impl Iterator<Item = &Request> {
-        self.requests.iter().chain(self.answers.iter().map(|answer| &answer.request))
+        self.requests
+            .iter()
+            .chain(self.answers.iter().map(|answer| &answer.request))
     }
 }

@@ -1,9 +1,9 @@
-//! The same requests, at random and in driven time, to the model checker's node, in memory, in a file and on
-//! a Redis server: what they answer, whom they tell of what, and what can be seen of them then must be the
-//! same at every step.
+//! The same requests, at random and in driven time, to the model checker's node, in memory, in a
+//! file and on a Redis server: what they answer, whom they tell of what, and what can be seen of
+//! them then must be the same at every step.
 //!
-//! `REDSYNC_DIFFERENTIAL_OPERATIONS` is how many requests each kind gets, `REDSYNC_SEED` has the same ones
-//! made again.
+//! `REDSYNC_DIFFERENTIAL_OPERATIONS` is how many requests each kind gets, `REDSYNC_SEED` has the
+//! same ones made again.
 
 #[path = "differential/hunt.rs"]
 mod hunt;
@@ -58,29 +58,49 @@ fn all_kinds_of_nodes_answer_alike() {
     let (clock, directory) = (clock(), tempfile::tempdir().unwrap());
     let beginning = u64::try_from(BEGINNING.as_micros()).unwrap();
     let server = Arc::new(RedisServer::builder().driven_clock(beginning).start());
-    let kinds = vec![model(), memory(&clock), file(&clock, directory.path()), ("redis", on(server))];
-    go_on("model, memory, sqlite and redis", World::new(Grain::Millis, clock, kinds));
+    let kinds = vec![
+        model(),
+        memory(&clock),
+        file(&clock, directory.path()),
+        ("redis", on(server)),
+    ];
+    go_on(
+        "model, memory, sqlite and redis",
+        World::new(Grain::Millis, clock, kinds),
+    );
 }
 
 #[test]
 fn kinds_that_count_microseconds_agree_on_every_end() {
     let (clock, directory) = (clock(), tempfile::tempdir().unwrap());
     let kinds = vec![model(), memory(&clock), file(&clock, directory.path())];
-    go_on("model, memory and sqlite", World::new(Grain::Micros, clock, kinds));
+    go_on(
+        "model, memory and sqlite",
+        World::new(Grain::Micros, clock, kinds),
+    );
 }
 
 #[test]
 fn a_slip_in_a_node_is_found_and_shown_in_a_few_steps() {
     for slip in Slip::ALL {
         let clock = clock();
-        let slipping = Slipping { node: MemoryNode::with_clock(clock.clone()), slip };
+        let slipping = Slipping {
+            node: MemoryNode::with_clock(clock.clone()),
+            slip,
+        };
         let slipping = Kind::Library(Box::new(Library::shared(Arc::new(slipping))));
-        let mut world =
-            World::new(Grain::Micros, clock.clone(), vec![memory(&clock), ("slipping", slipping)]);
+        let mut world = World::new(
+            Grain::Micros,
+            clock.clone(),
+            vec![memory(&clock), ("slipping", slipping)],
+        );
         let found = hunt(&mut world, 20_000, chosen_seed().unwrap_or(1))
             .expect_err("a node that is wrong is not like one that is not");
         println!("{slip:?}: {found}\n");
-        assert!(found.operations.len() <= 6, "{slip:?} could be shown more shortly: {found}");
+        assert!(
+            found.operations.len() <= 6,
+            "{slip:?} could be shown more shortly: {found}"
+        );
     }
 }
 
@@ -91,13 +111,22 @@ fn go_on(kinds: &str, mut world: World) {
     });
     let seed = seed();
     match hunt(&mut world, requests, seed) {
-        Ok(asked) => println!("{kinds}: {asked} requests to each, REDSYNC_SEED={seed}: {:?}", world.sights),
+        Ok(asked) => println!(
+            "{kinds}: {asked} requests to each, REDSYNC_SEED={seed}: {:?}",
+            world.sights
+        ),
         Err(found) => panic!("{found}"),
     }
     if requests >= REQUESTS {
-        let missing: Vec<&str> =
-            SIGHTS.iter().copied().filter(|sight| !world.sights.contains_key(sight)).collect();
-        assert!(missing.is_empty(), "with REDSYNC_SEED={seed}, nobody came by {missing:?}");
+        let missing: Vec<&str> = SIGHTS
+            .iter()
+            .copied()
+            .filter(|sight| !world.sights.contains_key(sight))
+            .collect();
+        assert!(
+            missing.is_empty(),
+            "with REDSYNC_SEED={seed}, nobody came by {missing:?}"
+        );
     }
 }
 
@@ -106,7 +135,9 @@ fn seed() -> u64 {
 }
 
 fn chosen_seed() -> Option<u64> {
-    std::env::var("REDSYNC_SEED").ok().map(|seed| seed.parse().expect("REDSYNC_SEED is a number"))
+    std::env::var("REDSYNC_SEED")
+        .ok()
+        .map(|seed| seed.parse().expect("REDSYNC_SEED is a number"))
 }
 
 fn clock() -> DrivenClock {
@@ -125,7 +156,10 @@ fn memory(clock: &DrivenClock) -> (&'static str, Kind) {
 }
 
 fn file(clock: &DrivenClock, directory: &Path) -> (&'static str, Kind) {
-    let node = Arc::new(SqliteNode::with_clock(directory.join("locks.db"), clock.clone()));
+    let node = Arc::new(SqliteNode::with_clock(
+        directory.join("locks.db"),
+        clock.clone(),
+    ));
     ("sqlite", Kind::Library(Box::new(Library::shared(node))))
 }
 

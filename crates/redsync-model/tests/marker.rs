@@ -1,5 +1,5 @@
-//! The Lua scripts for failovers, on a real server, decide as the protocol's rules do. The model runs those
-//! rules.
+//! The Lua scripts for failovers, on a real server, decide as the protocol's rules do. The model
+//! runs those rules.
 
 use std::time::Duration;
 
@@ -35,12 +35,21 @@ const EVENTS: [Event; 6] = [
 fn the_script_starts_a_new_epoch_exactly_if_the_rule_says_so() {
     let server = RedisServer::builder().persistent().start();
     let names_resets = !server.info("server").contains("redis_version:6.");
-    let mut present = Incarnation { run: 0, history: 0, elections: 0, resets: 0 };
+    let mut present = Incarnation {
+        run: 0,
+        history: 0,
+        elections: 0,
+        resets: 0,
+    };
     let mut outcomes = [0; 2];
     // The script runs after the first event, and after the last.
     for first in &EVENTS[..3] {
-        for later in EVENTS.into_iter().flat_map(|second| EVENTS.map(|third| [second, third])) {
-            let is_reset = |event: &Event| matches!(event, Event::ResetCounters | Event::DemoteUnnoticed);
+        for later in EVENTS
+            .into_iter()
+            .flat_map(|second| EVENTS.map(|third| [second, third]))
+        {
+            let is_reset =
+                |event: &Event| matches!(event, Event::ResetCounters | Event::DemoteUnnoticed);
             // The script tells two resets apart only by their durations, and on Redis 6 not at all.
             if later.iter().any(is_reset) && !names_resets && later[1] != Event::Nothing {
                 continue;
@@ -50,11 +59,17 @@ fn the_script_starts_a_new_epoch_exactly_if_the_rule_says_so() {
             }
             apply(*first, &server, &mut present);
             let (marked, stamp) = (present, stamp_of(&server));
-            later.into_iter().for_each(|event| apply(event, &server, &mut present));
+            later
+                .into_iter()
+                .for_each(|event| apply(event, &server, &mut present));
 
             let continues = stamp_of(&server) == stamp;
 
-            assert_eq!(continues, marked.continues_in(&present), "{first:?}, the script, {later:?}");
+            assert_eq!(
+                continues,
+                marked.continues_in(&present),
+                "{first:?}, the script, {later:?}"
+            );
             outcomes[usize::from(continues)] += 1;
         }
     }
@@ -66,21 +81,41 @@ fn the_script_ends_another_lease_only_while_the_epoch_is_contested() {
     let (server, cut_off) = (RedisServer::start(), Duration::from_secs(10_000));
     for age in [0, 9_000, 10_000, 20_000].map(Duration::from_secs) {
         let now = Duration::from_secs(server.command(&["TIME"]).array()[0].text().parse().unwrap());
-        server.set("marker", &format!("run:history:0 {}", now.saturating_sub(age).as_micros()), None);
+        server.set(
+            "marker",
+            &format!("run:history:0 {}", now.saturating_sub(age).as_micros()),
+            None,
+        );
         server.set("name", "waiter", None);
         let displace = |token| {
             let pause = cut_off.as_micros().to_string();
-            server.command(&["EVAL", DISPLACE_SCRIPT, "2", "name", "marker", token, &pause]).int() == 1
+            server
+                .command(&[
+                    "EVAL",
+                    DISPLACE_SCRIPT,
+                    "2",
+                    "name",
+                    "marker",
+                    token,
+                    &pause,
+                ])
+                .int()
+                == 1
         };
 
         assert!(!displace("another token"));
-        assert_eq!(displace("waiter"), Epoch { age, cut_off }.contested().is_some(), "after {age:?}");
+        assert_eq!(
+            displace("waiter"),
+            Epoch { age, cut_off }.contested().is_some(),
+            "after {age:?}"
+        );
     }
 }
 
 /// Lets `event` happen on the server, and in the rule's terms.
 fn apply(event: Event, server: &RedisServer, present: &mut Incarnation<u32>) {
-    let succeed = |command: &[&str]| assert_eq!(server.command(command).error(), None, "{command:?}");
+    let succeed =
+        |command: &[&str]| assert_eq!(server.command(command).error(), None, "{command:?}");
     match event {
         Event::Nothing => {}
         Event::Elect(command) => {
@@ -99,7 +134,12 @@ fn apply(event: Event, server: &RedisServer, present: &mut Incarnation<u32>) {
         }
         Event::Restart => {
             server.restart();
-            *present = Incarnation { run: present.run + 1, elections: 0, resets: 0, ..*present };
+            *present = Incarnation {
+                run: present.run + 1,
+                elections: 0,
+                resets: 0,
+                ..*present
+            };
         }
     }
 }
@@ -107,5 +147,10 @@ fn apply(event: Event, server: &RedisServer, present: &mut Incarnation<u32>) {
 /// Runs the script, and returns the start of the epoch.
 fn stamp_of(server: &RedisServer) -> String {
     let reply = server.command(&["EVAL", MARKER_SCRIPT, "2", "marker", "counters", "1"]);
-    reply.array()[0].text().rsplit(' ').next().unwrap().to_owned()
+    reply.array()[0]
+        .text()
+        .rsplit(' ')
+        .next()
+        .unwrap()
+        .to_owned()
 }

@@ -1,14 +1,15 @@
 //! A job that runs once in each period: when it is due.
 //!
-//! A *run record* on a majority of nodes says when the last run began. It is a lease that only the next run
-//! releases. Its remaining TTL shows its age, so no wall clock has to be right. A second lease, the *call
-//! record*, says that a caller recently skipped the job. The names of methods call a run record a `mark`.
+//! A *run record* on a majority of nodes says when the last run began. It is a lease that only the
+//! next run releases. Its remaining TTL shows its age, so no wall clock has to be right. A second
+//! lease, the *call record*, says that a caller recently skipped the job. The names of methods call
+//! a run record a `mark`.
 //!
-//! A run begins when its caller arrives, however long that caller then waits for the lock. So a late start
-//! does not delay the next run.
+//! A run begins when its caller arrives, however long that caller then waits for the lock. So a
+//! late start does not delay the next run.
 //!
-//! SAFETY RULE (protocol §12): a recent record on one node is enough to skip the job. To run it, it must be
-//! due on a majority.
+//! SAFETY RULE (protocol §12): a recent record on one node is enough to skip the job. To run it, it
+//! must be due on a majority.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -19,12 +20,12 @@ use super::{InvalidOption, LockName, Quorum, Uptime};
 
 /// How often a job runs: whole seconds, from 1 s to 1,000 days.
 ///
-/// Nodes remember a run by a *run record* (`mark` in the names of methods): a lease whose remaining TTL shows
-/// how long ago the run began. Time is divided into numbered periods, and a record's name contains the start
-/// time of one.
+/// Nodes remember a run by a *run record* (`mark` in the names of methods): a lease whose remaining
+/// TTL shows how long ago the run began. Time is divided into numbered periods, and a record's name
+/// contains the start time of one.
 ///
-/// The first release of redsync writes *short records*. They last two periods at most, and only their name
-/// shows when the job ran. Both versions read each other's records.
+/// The first release of redsync writes *short records*. They last two periods at most, and only
+/// their name shows when the job ran. Both versions read each other's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Period {
     seconds: u64,
@@ -37,8 +38,8 @@ impl Period {
 
     const MAX_SECONDS: u64 = 1_000 * 24 * 3_600;
 
-    /// How many periods a run record lasts, from the start of the run. More than two periods left distinguish
-    /// it from a short record.
+    /// How many periods a run record lasts, from the start of the run. More than two periods left
+    /// distinguish it from a short record.
     const RECORD_PERIODS: u32 = 5;
 
     /// A period of `length`.
@@ -60,25 +61,30 @@ impl Period {
         Duration::from_secs(self.seconds)
     }
 
-    /// How long until the job is due, if its last run began `ago`. `is_called` is true if a caller has
-    /// skipped it within the last [`silence`](Self::silence).
+    /// How long until the job is due, if its last run began `ago`. `is_called` is true if a caller
+    /// has skipped it within the last [`silence`](Self::silence).
     ///
-    /// A job that is called rarely is due after two thirds of the period. So a daily job still runs when it
-    /// is called after 23 hours, because clocks went forward, or earlier still after random delays. A job
-    /// that is called often (`is_called`) is due only after the whole period, less the [slack](Self::slack).
+    /// A job that is called rarely is due after two thirds of the period. So a daily job still runs
+    /// when it is called after 23 hours, because clocks went forward, or earlier still after random
+    /// delays. A job that is called often (`is_called`) is due only after the whole period, less
+    /// the [slack](Self::slack).
     ///
-    /// Many schedules have a gap of exactly two thirds. The limit is one slack later, so that a scheduler's
-    /// jitter does not decide.
+    /// Many schedules have a gap of exactly two thirds. The limit is one slack later, so that a
+    /// scheduler's jitter does not decide.
     pub fn wait(self, ago: Duration, is_called: bool) -> Duration {
-        let early = if is_called { self.slack() } else { self.third().saturating_sub(self.slack()) };
+        let early = if is_called {
+            self.slack()
+        } else {
+            self.third().saturating_sub(self.slack())
+        };
         (self.length() - early).saturating_sub(ago)
     }
 
-    /// The tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job is due this much
-    /// before a full period.
+    /// The tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job is due
+    /// this much before a full period.
     ///
-    /// Without it, hourly calls could miss a daily job by milliseconds, and run it every 25 hours. It is less
-    /// than a minute, so that a call in every minute does not run a job a minute early.
+    /// Without it, hourly calls could miss a daily job by milliseconds, and run it every 25 hours.
+    /// It is less than a minute, so that a call in every minute does not run a job a minute early.
     pub fn slack(self) -> Duration {
         (self.length() / 100).min(Duration::from_secs(30))
     }
@@ -86,29 +92,29 @@ impl Period {
     /// How long nodes remember that a caller skipped the job: 2/7 of the period, plus the
     /// [slack](Self::slack).
     ///
-    /// For a daily job, that is more than the 6 hours between four calls a day. It is less than the 7 hours
-    /// from the last skipped call to the planned one on the day when clocks go forward.
+    /// For a daily job, that is more than the 6 hours between four calls a day. It is less than the
+    /// 7 hours from the last skipped call to the planned one on the day when clocks go forward.
     ///
     /// The slack is added because calls of a weekly job are often exactly two days apart.
     pub fn silence(self) -> Duration {
         self.length() * 2 / 7 + self.slack()
     }
 
-    /// A third of the period. A call within this time after the start of a run is not recorded as skipped,
-    /// because it belongs to the same scheduled start, on another machine.
+    /// A third of the period. A call within this time after the start of a run is not recorded as
+    /// skipped, because it belongs to the same scheduled start, on another machine.
     pub fn third(self) -> Duration {
         self.length() / 3
     }
 
-    /// Returns one node's vote: whether the job was due when the caller arrived. The caller has `waited` for
-    /// the lock since.
+    /// Returns one node's vote: whether the job was due when the caller arrived. The caller has
+    /// `waited` for the lock since.
     ///
-    /// A node that has a record from before its restart has kept its data, but may have lost its last writes.
-    /// Its record is trusted unless the job runs `at_most_once`.
+    /// A node that has a record from before its restart has kept its data, but may have lost its
+    /// last writes. Its record is trusted unless the job runs `at_most_once`.
     ///
-    /// A node without a record that restarted before the current period began has forgotten no run of this
-    /// period. Unless the job runs `at_most_once`, the node [presumes](JobVote::is_presumed_due) that it is
-    /// due.
+    /// A node without a record that restarted before the current period began has forgotten no run
+    /// of this period. Unless the job runs `at_most_once`, the node
+    /// [presumes](JobVote::is_presumed_due) that it is due.
     pub fn vote(self, known: KnownRun, waited: Duration, at_most_once: bool) -> JobVote {
         let remembered = match known.uptime {
             Uptime::Unbroken => Duration::MAX,
@@ -116,34 +122,42 @@ impl Period {
             Uptime::Contested(_) | Uptime::Unknown => Duration::ZERO,
         };
         let wait = |ago: Duration| self.wait(ago.saturating_sub(waited), known.is_called);
-        let certain = known.ago.filter(|ago| *ago <= remembered || !at_most_once || !wait(*ago).is_zero());
+        let certain = known
+            .ago
+            .filter(|ago| *ago <= remembered || !at_most_once || !wait(*ago).is_zero());
         // A run that the node has forgotten began before the node started.
         let ago = certain.unwrap_or(remembered);
         match wait(ago) {
             Duration::ZERO => JobVote::Due,
             _ if certain.is_some() => JobVote::Ran,
             wait if at_most_once => JobVote::Unknown { wait },
-            _ if remembered >= known.present => JobVote::Unknown { wait: Duration::ZERO },
-            wait => JobVote::Unknown { wait: wait.min(self.length().saturating_sub(known.present)) },
+            _ if remembered >= known.present => JobVote::Unknown {
+                wait: Duration::ZERO,
+            },
+            wait => JobVote::Unknown {
+                wait: wait.min(self.length().saturating_sub(known.present)),
+            },
         }
     }
 
-    /// The TTL of a new record for a run that began `ago`. A run of more than two periods counts as two.
+    /// The TTL of a new record for a run that began `ago`. A run of more than two periods counts as
+    /// two.
     pub fn mark_expiry(self, ago: Duration) -> Duration {
         self.length() * Self::RECORD_PERIODS - ago.min(self.length() * 2)
     }
 
-    /// How long ago the run began whose record has the TTL `left`. `None` for a short record, and for a run
-    /// that is long over.
+    /// How long ago the run began whose record has the TTL `left`. `None` for a short record, and
+    /// for a run that is long over.
     pub fn began(self, left: Duration) -> Option<Duration> {
-        (left > self.length() * 2).then(|| (self.length() * Self::RECORD_PERIODS).saturating_sub(left))
+        (left > self.length() * 2)
+            .then(|| (self.length() * Self::RECORD_PERIODS).saturating_sub(left))
     }
 
-    /// The period numbers of all records that a node can have when its clock shows `micros`, the highest
-    /// first.
+    /// The period numbers of all records that a node can have when its clock shows `micros`, the
+    /// highest first.
     ///
-    /// The next period is included, because a clock may be set back, and a promoted replica has another
-    /// clock.
+    /// The next period is included, because a clock may be set back, and a promoted replica has
+    /// another clock.
     pub fn numbers_of_marks(self, micros: u64) -> impl Iterator<Item = u64> {
         let present = self.number_at(micros);
         (present.saturating_sub(Self::RECORD_PERIODS.into())..=present + 1).rev()
@@ -151,24 +165,26 @@ impl Period {
 
     /// The period number for a new record, when a clock shows `micros`, of a run that began `ago`.
     ///
-    /// The first release reads the number as the period that has had its run. So a short run that crosses
-    /// into a new period gets the previous number. A long run gets the current one, so that waiters of that
-    /// release still find the record.
+    /// The first release reads the number as the period that has had its run. So a short run that
+    /// crosses into a new period gets the previous number. A long run gets the current one, so that
+    /// waiters of that release still find the record.
     pub fn number_of_new_mark(self, micros: u64, ago: Duration) -> u64 {
         let belongs_to_previous = self.since_its_start(micros) < ago && ago < self.third();
-        self.number_at(micros).saturating_sub(belongs_to_previous.into())
+        self.number_at(micros)
+            .saturating_sub(belongs_to_previous.into())
     }
 
-    /// Reads the record of period `number`, which has the TTL `left` when a clock shows `micros`. Returns how
-    /// long ago its run began, and true if the job is due only after a whole period.
+    /// Reads the record of period `number`, which has the TTL `left` when a clock shows `micros`.
+    /// Returns how long ago its run began, and true if the job is due only after a whole period.
     ///
-    /// If the TTL does not show the age, as in a short record, the run counts from the start of period
-    /// `number`.
+    /// If the TTL does not show the age, as in a short record, the run counts from the start of
+    /// period `number`.
     pub fn read_mark(self, number: u64, left: Duration, micros: u64) -> (Duration, bool) {
         match self.began(left) {
             Some(ago) => (ago, false),
             None => (
-                self.since_start_of(number, micros).saturating_sub(self.slack()),
+                self.since_start_of(number, micros)
+                    .saturating_sub(self.slack()),
                 number.saturating_add(1) >= self.number_at(micros),
             ),
         }
@@ -182,8 +198,9 @@ impl Period {
 
     /// The number of the period that contains `micros`, in microseconds since 1970.
     ///
-    /// A period begins an eleventh of its length before its [nominal time](Self::time_of). So callers that
-    /// are scheduled for that time agree on the period, even if their clocks differ slightly.
+    /// A period begins an eleventh of its length before its [nominal time](Self::time_of). So
+    /// callers that are scheduled for that time agree on the period, even if their clocks differ
+    /// slightly.
     pub const fn number_at(self, micros: u64) -> u64 {
         let length = self.seconds * 1_000_000;
         micros.saturating_add(length / 11) / length
@@ -209,7 +226,8 @@ impl Period {
         self.lease_name(name, self.time_of(number).as_secs())
     }
 
-    /// The name of the call record: the lease that says that a caller recently skipped the job `name`.
+    /// The name of the call record: the lease that says that a caller recently skipped the job
+    /// `name`.
     ///
     /// # Errors
     ///
@@ -218,18 +236,20 @@ impl Period {
         self.lease_name(name, "called")
     }
 
-    /// Parses the name of a [run record](Self::mark_of) or a [call record](Self::call_of). Returns the job,
-    /// its period, and true for a run record.
+    /// Parses the name of a [run record](Self::mark_of) or a [call record](Self::call_of). Returns
+    /// the job, its period, and true for a run record.
     pub fn job_of(name: &LockName) -> Option<(&str, Self, bool)> {
         let (job, rest) = name.as_str().rsplit_once(Self::INFIX)?;
         let (seconds, end) = rest.split_once(':')?;
         let period = Self::new(Duration::from_secs(seconds.parse().ok()?)).ok()?;
-        let is_mark = end.parse::<u64>().is_ok_and(|time| time % period.seconds == 0);
+        let is_mark = end
+            .parse::<u64>()
+            .is_ok_and(|time| time % period.seconds == 0);
         (is_mark || end == "called").then_some((job, period, is_mark))
     }
 
-    /// Returns the name of a record of the job `name`. An error describes `name`, because the user never sees
-    /// the record's name.
+    /// Returns the name of a record of the job `name`. An error describes `name`, because the user
+    /// never sees the record's name.
     fn lease_name(self, name: &LockName, end: impl Display) -> Result<LockName, InvalidOption> {
         let suffix = format!("{}{}:{end}", Self::INFIX, self.seconds);
         LockName::new(format!("{name}{suffix}")).map_err(|_| {
@@ -282,18 +302,26 @@ impl JobVote {
         (due >= quorum.majority()).then_some(Self::Due)
     }
 
-    /// True if the job counts as due because no node has a recent record, although some nodes may have lost
-    /// one.
+    /// True if the job counts as due because no node has a recent record, although some nodes may
+    /// have lost one.
     ///
-    /// SAFETY RULE (protocol §12): pass the `votes` of all nodes that reply. Otherwise, nodes that lost their
-    /// data could form a majority before the reply with a record arrives.
+    /// SAFETY RULE (protocol §12): pass the `votes` of all nodes that reply. Otherwise, nodes that
+    /// lost their data could form a majority before the reply with a record arrives.
     pub fn is_presumed_due(votes: &[Self], quorum: Quorum) -> bool {
-        let is_due = |vote: &&Self| matches!(vote, Self::Due | Self::Unknown { wait: Duration::ZERO });
+        let is_due = |vote: &&Self| {
+            matches!(
+                vote,
+                Self::Due
+                    | Self::Unknown {
+                        wait: Duration::ZERO
+                    }
+            )
+        };
         !votes.contains(&Self::Ran) && votes.iter().filter(is_due).count() >= quorum.majority()
     }
 
-    /// How long until the job is due, or presumed to be, on a majority of nodes. `None` if fewer have voted,
-    /// or if it has run.
+    /// How long until the job is due, or presumed to be, on a majority of nodes. `None` if fewer
+    /// have voted, or if it has run.
     pub fn wait_for_majority(votes: &[Self], quorum: Quorum) -> Option<Duration> {
         let wait = |vote: &Self| match vote {
             Self::Due => Some(Duration::ZERO),

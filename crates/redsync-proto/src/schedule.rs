@@ -1,12 +1,12 @@
 //! A job that runs once at each time of a schedule: when it is due. The caller has the calendar.
 //!
-//! A call belongs to one [`ScheduledTime`]. The job's *run record* on a majority of nodes has the time of the
-//! last run. A node cannot replace a lease in one step, so there are two names for records, and a new record
-//! takes the place of the older one.
+//! A call belongs to one [`ScheduledTime`]. The job's *run record* on a majority of nodes has the
+//! time of the last run. A node cannot replace a lease in one step, so there are two names for
+//! records, and a new record takes the place of the older one.
 //!
 //! SAFETY RULE (protocol §12): a node takes no record of a time until its own clock is within the
-//! [lead](ScheduledTime::lead) of that time. So a node that has been up since then has seen every run of it,
-//! whatever the callers' clocks say.
+//! [lead](ScheduledTime::lead) of that time. So a node that has been up since then has seen every
+//! run of it, whatever the callers' clocks say.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,7 +14,8 @@ use core::time::Duration;
 
 use crate::{InvalidOption, JobVote, LockName, Period, Uptime};
 
-/// One time of a schedule: what a call is for, and what a run record says. Times are seconds since 1970.
+/// One time of a schedule: what a call is for, and what a run record says. Times are seconds
+/// since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ScheduledTime {
     /// The time itself, and the id of its run.
@@ -40,17 +41,23 @@ impl ScheduledTime {
     /// How long a record lasts after the next time.
     const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-    /// True if a call at `now`, which is between this time and the next, is an early call for the next.
+    /// True if a call at `now`, which is between this time and the next, is an early call for the
+    /// next.
     pub fn is_early_for_next(self, now: Duration) -> bool {
-        Duration::from_secs(self.until).saturating_sub(now) <= (self.gap() / 10).min(Self::MOST_EARLY)
+        Duration::from_secs(self.until).saturating_sub(now)
+            <= (self.gap() / 10).min(Self::MOST_EARLY)
     }
 
     /// How long before this time a node accepts a run of it.
     ///
-    /// After its start, a node is in doubt about the times within a lead. A job that runs `at_most_once`
-    /// loses those, so it has a shorter lead if its times are close together.
+    /// After its start, a node is in doubt about the times within a lead. A job that runs
+    /// `at_most_once` loses those, so it has a shorter lead if its times are close together.
     pub fn lead(self, at_most_once: bool) -> Duration {
-        if at_most_once { self.gap().clamp(Self::LEAST_LEAD, Self::TOLERANCE) } else { Self::TOLERANCE }
+        if at_most_once {
+            self.gap().clamp(Self::LEAST_LEAD, Self::TOLERANCE)
+        } else {
+            Self::TOLERANCE
+        }
     }
 
     /// How long until a node whose `clock` shows this accepts a run of this time. Zero if it does.
@@ -60,14 +67,16 @@ impl ScheduledTime {
 
     /// True if a record of this time makes `call` needless.
     ///
-    /// A machine in another time zone has other times for the same text. It shares the run of this one.
+    /// A machine in another time zone has other times for the same text. It shares the run of this
+    /// one.
     pub const fn covers(self, call: Self) -> bool {
         call.time <= self.time || call.schedule == self.schedule && call.time < self.until
     }
 
     /// One node's vote on a call for this time. `None` if that is [too early](Self::too_early_by).
     ///
-    /// An older record does not show that a restarted node has kept its last writes, so it removes no doubt.
+    /// An older record does not show that a restarted node has kept its last writes, so it removes
+    /// no doubt.
     pub fn vote(
         self,
         runs: ScheduledRuns,
@@ -81,27 +90,35 @@ impl ScheduledTime {
         if !self.too_early_by(clock, at_most_once).is_zero() {
             return None;
         }
-        let accepted_for = (clock + self.lead(at_most_once)).saturating_sub(Duration::from_secs(self.time));
+        let accepted_for =
+            (clock + self.lead(at_most_once)).saturating_sub(Duration::from_secs(self.time));
         Some(match uptime {
             Uptime::Unbroken => JobVote::Due,
             Uptime::AtLeast(uptime) if uptime >= accepted_for => JobVote::Due,
             // The doubt about this time never ends.
-            _ if at_most_once => JobVote::Unknown { wait: Duration::MAX },
-            _ => JobVote::Unknown { wait: Duration::ZERO },
+            _ if at_most_once => JobVote::Unknown {
+                wait: Duration::MAX,
+            },
+            _ => JobVote::Unknown {
+                wait: Duration::ZERO,
+            },
         })
     }
 
     /// The record of the last run, and the index of its name.
     pub fn latest(runs: ScheduledRuns) -> Option<(usize, Self)> {
-        let runs = runs.into_iter().enumerate().filter_map(|(index, run)| Some((index, run?)));
+        let runs = runs
+            .into_iter()
+            .enumerate()
+            .filter_map(|(index, run)| Some((index, run?)));
         runs.max_by_key(|(_, run)| run.time)
     }
 
-    /// The index of the name that a record of this time gets. `None` if the node has this time, or a later
-    /// one.
+    /// The index of the name that a record of this time gets. `None` if the node has this time, or
+    /// a later one.
     ///
-    /// SAFETY RULE (protocol §12): never the name of the latest record, because the writer may crash between
-    /// its release and its write.
+    /// SAFETY RULE (protocol §12): never the name of the latest record, because the writer may
+    /// crash between its release and its write.
     pub fn place_among(self, runs: ScheduledRuns) -> Option<usize> {
         match Self::latest(runs) {
             Some((index, last)) => (last.time < self.time).then_some(1 - index),
@@ -120,7 +137,12 @@ impl ScheduledTime {
     ///
     /// [`InvalidOption`] if the job's name leaves no room for them.
     pub fn names(job: &LockName) -> Result<[LockName; 2], InvalidOption> {
-        let name = |end| job.derive(format!("{job}{}{end}", Period::INFIX), "for a job with a schedule");
+        let name = |end| {
+            job.derive(
+                format!("{job}{}{end}", Period::INFIX),
+                "for a job with a schedule",
+            )
+        };
         Ok([name(NAME_ENDS[0])?, name(NAME_ENDS[1])?])
     }
 
@@ -139,7 +161,11 @@ impl ScheduledTime {
     pub fn in_payload(payload: &str) -> Option<Self> {
         let mut words = payload.split(' ');
         let (time, until) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Self { time, until, schedule: u32::from_str_radix(words.next()?, 16).ok()? })
+        Some(Self {
+            time,
+            until,
+            schedule: u32::from_str_radix(words.next()?, 16).ok()?,
+        })
     }
 
     const fn gap(self) -> Duration {
@@ -156,7 +182,11 @@ mod tests {
     const DAY: u64 = 86_400;
 
     const fn at(time: u64, gap: u64) -> ScheduledTime {
-        ScheduledTime { time, until: time + gap, schedule: 7 }
+        ScheduledTime {
+            time,
+            until: time + gap,
+            schedule: 7,
+        }
     }
 
     const fn seconds(count: u64) -> Duration {
@@ -173,25 +203,44 @@ mod tests {
 
     #[test]
     fn a_record_covers_earlier_times_and_those_of_its_text_before_the_next() {
-        let (record, edited) = (at(DAY, DAY), |time| ScheduledTime { schedule: 8, ..at(time, DAY) });
+        let (record, edited) = (at(DAY, DAY), |time| ScheduledTime {
+            schedule: 8,
+            ..at(time, DAY)
+        });
         assert_eq!(
             [0, DAY, 2 * DAY - 1, 2 * DAY].map(|time| record.covers(at(time, DAY))),
             [true, true, true, false]
         );
-        assert_eq!([DAY, DAY + 1].map(|time| record.covers(edited(time))), [true, false]);
+        assert_eq!(
+            [DAY, DAY + 1].map(|time| record.covers(edited(time))),
+            [true, false]
+        );
     }
 
     #[test]
     fn a_node_is_in_doubt_unless_it_has_been_up_since_a_lead_before_the_time() {
-        for (gap, at_most_once, lead) in [(DAY, true, 300), (60, false, 300), (60, true, 60), (1, true, 2)] {
+        for (gap, at_most_once, lead) in [
+            (DAY, true, 300),
+            (60, false, 300),
+            (60, true, 60),
+            (1, true, 2),
+        ] {
             let vote = |clock, up| {
-                at(DAY, gap).vote([None; 2], seconds(clock), Uptime::AtLeast(seconds(up)), at_most_once)
+                at(DAY, gap).vote(
+                    [None; 2],
+                    seconds(clock),
+                    Uptime::AtLeast(seconds(up)),
+                    at_most_once,
+                )
             };
             assert_eq!(vote(DAY, lead), Some(JobVote::Due));
             assert!(
                 matches!(vote(DAY, lead - 1), Some(JobVote::Unknown { wait }) if wait.is_zero() != at_most_once)
             );
-            assert_eq!((vote(DAY - lead, 0), vote(DAY - lead - 1, DAY)), (Some(JobVote::Due), None));
+            assert_eq!(
+                (vote(DAY - lead, 0), vote(DAY - lead - 1, DAY)),
+                (Some(JobVote::Due), None)
+            );
         }
     }
 
@@ -199,10 +248,22 @@ mod tests {
     fn a_record_has_this_format_in_all_versions() {
         let job = LockName::new("report").unwrap();
         let names = ScheduledTime::names(&job).unwrap();
-        assert_eq!(names.each_ref().map(LockName::as_str), ["report:done:at:0", "report:done:at:1"]);
-        assert_eq!((ScheduledTime::job_of(&names[1]), Period::job_of(&names[1])), (Some("report"), None));
+        assert_eq!(
+            names.each_ref().map(LockName::as_str),
+            ["report:done:at:0", "report:done:at:1"]
+        );
+        assert_eq!(
+            (ScheduledTime::job_of(&names[1]), Period::job_of(&names[1])),
+            (Some("report"), None)
+        );
         assert_eq!(at(60, 60).payload(), "60 120 00000007");
-        assert_eq!(ScheduledTime::in_payload("60 120 00000007 more"), Some(at(60, 60)));
-        assert_eq!(at(60, 60).record_expiry(seconds(100)), seconds(20 + 30 * DAY));
+        assert_eq!(
+            ScheduledTime::in_payload("60 120 00000007 more"),
+            Some(at(60, 60))
+        );
+        assert_eq!(
+            at(60, 60).record_expiry(seconds(100)),
+            seconds(20 + 30 * DAY)
+        );
     }
 }

@@ -1,12 +1,12 @@
 //! A semaphore's slots: how many there are, and the names of their locks. The library's
 //! `primitives/semaphore/acquire.rs` chooses among them.
 //!
-//! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*, records k on a
-//! majority of nodes. Its token is made from k alone, so all callers with the same k share it, and the nodes
-//! refuse a caller with another k.
+//! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*,
+//! records k on a majority of nodes. Its token is made from k alone, so all callers with the same k
+//! share it, and the nodes refuse a caller with another k.
 //!
-//! SAFETY RULE (protocol §15): a permit is an exclusive lock. Counters on each node would not keep the limit:
-//! of three nodes that admit two callers each, three callers get a majority.
+//! SAFETY RULE (protocol §15): a permit is an exclusive lock. Counters on each node would not keep
+//! the limit: of three nodes that admit two callers each, three callers get a majority.
 
 use alloc::format;
 
@@ -17,7 +17,8 @@ use super::{InvalidOption, OwnerLabel, Token, owner_in};
 pub struct Slots(u32);
 
 impl Slots {
-    /// The largest number of slots. It is limited because a waiter has an entry in the queue of every slot.
+    /// The largest number of slots. It is limited because a waiter has an entry in the queue of
+    /// every slot.
     pub const MOST: u32 = 256;
 
     /// A semaphore with `number` slots.
@@ -28,7 +29,10 @@ impl Slots {
     pub fn new(number: u32) -> Result<Self, InvalidOption> {
         match number {
             1..=Self::MOST => Ok(Self(number)),
-            0 => Err(InvalidOption::new("slots", "0 slots would keep all callers out for ever")),
+            0 => Err(InvalidOption::new(
+                "slots",
+                "0 slots would keep all callers out for ever",
+            )),
             _ => {
                 let reason = format!(
                     "{number} is more than {}: a caller that waits asks for each slot; divide the work among several semaphores",
@@ -44,14 +48,17 @@ impl Slots {
         self.0
     }
 
-    /// The token of the capacity lease, which records the number of slots on the nodes. It contains no random
-    /// bytes, because all callers with the same number share it.
+    /// The token of the capacity lease, which records the number of slots on the nodes. It contains
+    /// no random bytes, because all callers with the same number share it.
     ///
     /// # Errors
     ///
     /// Never fails for a valid number of slots.
     pub fn token(self) -> Result<Token, InvalidOption> {
-        Ok(Token::new([0; Token::RANDOM_BYTES], &OwnerLabel::new(format!("{}{LABEL}", self.0))?))
+        Ok(Token::new(
+            [0; Token::RANDOM_BYTES],
+            &OwnerLabel::new(format!("{}{LABEL}", self.0))?,
+        ))
     }
 
     /// Reads the number of slots from the token of a capacity lease. `None` for any other token.
@@ -71,8 +78,18 @@ mod tests {
     #[test]
     fn a_semaphore_has_1_to_256_slots() {
         assert_eq!(Slots::new(256).unwrap().number(), 256);
-        assert!(Slots::new(0).unwrap_err().to_string().starts_with("invalid slots: 0 slots"));
-        assert!(Slots::new(257).unwrap_err().to_string().starts_with("invalid slots: 257 is more than 256"));
+        assert!(
+            Slots::new(0)
+                .unwrap_err()
+                .to_string()
+                .starts_with("invalid slots: 0 slots")
+        );
+        assert!(
+            Slots::new(257)
+                .unwrap_err()
+                .to_string()
+                .starts_with("invalid slots: 257 is more than 256")
+        );
     }
 
     #[test]

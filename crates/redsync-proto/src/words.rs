@@ -1,16 +1,16 @@
-//! Formatting for messages: durations, and untrusted text such as a server's replies and other programs'
-//! tokens.
+//! Formatting for messages: durations, and untrusted text such as a server's replies and other
+//! programs' tokens.
 //!
-//! Only this module escapes and shortens such text. The library's `NodeFault` passes every message through
-//! [`clean`], and so does all other code that shows text from a server.
+//! Only this module escapes and shortens such text. The library's `NodeFault` passes every message
+//! through [`clean`], and so does all other code that shows text from a server.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it is
-/// neither.
+/// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it
+/// is neither.
 pub fn decoded(bytes: &[u8]) -> Option<String> {
     match utf_16(bytes) {
         Some(units) => String::from_utf16(&units).ok(),
@@ -18,8 +18,8 @@ pub fn decoded(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero byte in its
-/// first character.
+/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero
+/// byte in its first character.
 pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
@@ -30,10 +30,11 @@ pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
     Some(bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect())
 }
 
-/// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a message.
+/// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a
+/// message.
 ///
-/// Control characters, and those that change how a terminal shows a line, are escaped as in Rust (`\u{1b}`,
-/// `\n`). Quotes and backslashes stay, so that cleaning twice changes nothing.
+/// Control characters, and those that change how a terminal shows a line, are escaped as in Rust
+/// (`\u{1b}`, `\n`). Quotes and backslashes stay, so that cleaning twice changes nothing.
 pub fn clean(text: &str, most: usize) -> String {
     let mut cleaned = String::with_capacity(text.len().min(most));
     let mut left = most;
@@ -58,7 +59,8 @@ pub fn clean(text: &str, most: usize) -> String {
     cleaned
 }
 
-/// False for invisible characters that reorder or hide their neighbours, such as bidirectional overrides.
+/// False for invisible characters that reorder or hide their neighbours, such as bidirectional
+/// overrides.
 const fn is_shown(letter: char) -> bool {
     !matches!(letter,
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
@@ -88,8 +90,15 @@ mod tests {
     fn nothing_reaches_the_terminal_that_is_more_than_text() {
         let hostile = "a\u{1b}[2Jb\u{7}c\nd\re\tf\u{9b}31mg\u{202e}h\u{2028}i\u{0}";
         let cleaned = clean(hostile, 1000);
-        assert_eq!(cleaned, r"a\u{1b}[2Jb\u{7}c\nd\re\tf\u{9b}31mg\u{202e}h\u{2028}i\u{0}");
-        assert_eq!(clean(&cleaned, 1000), cleaned, "cleaning twice changes nothing");
+        assert_eq!(
+            cleaned,
+            r"a\u{1b}[2Jb\u{7}c\nd\re\tf\u{9b}31mg\u{202e}h\u{2028}i\u{0}"
+        );
+        assert_eq!(
+            clean(&cleaned, 1000),
+            cleaned,
+            "cleaning twice changes nothing"
+        );
     }
 
     #[test]

@@ -4,7 +4,8 @@ use crate::RedisServer;
 use crate::builder::ClientCertificates;
 use crate::configuration::TlsEndpoint;
 
-/// Addresses. They stay the same across restarts. No other process gets them while the server is down.
+/// Addresses. They stay the same across restarts. No other process gets them while the server is
+/// down.
 impl RedisServer {
     /// `redis://127.0.0.1:PORT`, with `:PASSWORD@` if the server has a password.
     ///
@@ -24,7 +25,11 @@ impl RedisServer {
     /// If the server does not speak TLS.
     #[track_caller]
     pub fn tls_url(&self) -> String {
-        let TlsEndpoint { port, certificates, client_certificates } = self.tls_endpoint();
+        let TlsEndpoint {
+            port,
+            certificates,
+            client_certificates,
+        } = self.tls_endpoint();
         let mut url = format!(
             "rediss://{}localhost:{}?ca={}",
             self.userinfo(),
@@ -32,7 +37,10 @@ impl RedisServer {
             certificates.authority.display()
         );
         if *client_certificates == ClientCertificates::Required {
-            let (certificate, key) = (certificates.client.display(), certificates.client_key.display());
+            let (certificate, key) = (
+                certificates.client.display(),
+                certificates.client_key.display(),
+            );
             url.push_str(&format!("&cert={certificate}&key={key}"));
         }
         url
@@ -40,9 +48,15 @@ impl RedisServer {
 
     /// `redis+unix:///PATH`, with `?password=PASSWORD` if the server has a password.
     pub fn unix_url(&self) -> String {
-        let query =
-            self.password.as_deref().map(|password| format!("?password={}", percent_encoded(password)));
-        format!("redis+unix://{}{}", self.socket().display(), query.unwrap_or_default())
+        let query = self
+            .password
+            .as_deref()
+            .map(|password| format!("?password={}", percent_encoded(password)));
+        format!(
+            "redis+unix://{}{}",
+            self.socket().display(),
+            query.unwrap_or_default()
+        )
     }
 
     /// `127.0.0.1:PORT`, without TLS.
@@ -82,7 +96,9 @@ impl RedisServer {
     fn tls_endpoint(&self) -> &TlsEndpoint {
         match &self.tls {
             Some(endpoint) => endpoint,
-            None => panic!("this server does not speak TLS: start it with `.tls()` or `.tls_mutual()`"),
+            None => {
+                panic!("this server does not speak TLS: start it with `.tls()` or `.tls_mutual()`")
+            }
         }
     }
 

@@ -38,20 +38,24 @@ impl ServerBuilder {
 
     /// Adds a user, with rules as in `ACL SETUSER`: `"~lock:* +@all"`.
     ///
-    /// The user is `on` unless the rules say otherwise. The kit itself then logs in as `redsync-testkit`, who
-    /// may do everything, so that a test can restrict the default user.
+    /// The user is `on` unless the rules say otherwise. The kit itself then logs in as
+    /// `redsync-testkit`, who may do everything, so that a test can restrict the default user.
     pub fn user(
         mut self,
         name: impl Into<String>,
         password: impl Into<String>,
         acl_rules: impl Into<String>,
     ) -> Self {
-        self.users.push(User { name: name.into(), password: password.into(), acl_rules: acl_rules.into() });
+        self.users.push(User {
+            name: name.into(),
+            password: password.into(),
+            acl_rules: acl_rules.into(),
+        });
         self
     }
 
-    /// Also listens with TLS on a second port, with a certificate from the server's own CA. Clients need no
-    /// certificate.
+    /// Also listens with TLS on a second port, with a certificate from the server's own CA. Clients
+    /// need no certificate.
     pub fn tls(mut self) -> Self {
         self.tls = Some(ClientCertificates::NotAsked);
         self
@@ -75,8 +79,9 @@ impl ServerBuilder {
         self
     }
 
-    /// Gives the server a clock that stands still at `micros`, microseconds since 1970, until the test
-    /// [sets](crate::RedisServer::set_clock) it. Needs Linux and libfaketime (Debian's package `faketime`).
+    /// Gives the server a clock that stands still at `micros`, microseconds since 1970, until the
+    /// test [sets](crate::RedisServer::set_clock) it. Needs Linux and libfaketime (Debian's package
+    /// `faketime`).
     pub fn driven_clock(mut self, micros: u64) -> Self {
         self.clock = Some(micros);
         self
@@ -104,7 +109,9 @@ impl ServerBuilder {
         self.binary
             .clone()
             .or_else(|| {
-                env::var_os(SERVER_BINARY_VARIABLE).filter(|name| !name.is_empty()).map(PathBuf::from)
+                env::var_os(SERVER_BINARY_VARIABLE)
+                    .filter(|name| !name.is_empty())
+                    .map(PathBuf::from)
             })
             .unwrap_or_else(|| PathBuf::from("redis-server"))
     }
@@ -112,9 +119,15 @@ impl ServerBuilder {
     /// The kit's own credentials.
     pub(crate) fn credentials(&self) -> Option<Credentials> {
         if self.users.is_empty() {
-            self.password.clone().map(|password| Credentials { user: None, password })
+            self.password.clone().map(|password| Credentials {
+                user: None,
+                password,
+            })
         } else {
-            Some(Credentials { user: Some(KIT_USER.to_owned()), password: KIT_USER.to_owned() })
+            Some(Credentials {
+                user: Some(KIT_USER.to_owned()),
+                password: KIT_USER.to_owned(),
+            })
         }
     }
 }

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose,
 };
 
-/// PEM files: the authority, a server certificate for `localhost` and 127.0.0.1, a client certificate.
+/// PEM files: the authority, a server certificate for `localhost` and 127.0.0.1, a client
+/// certificate.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     pub(crate) authority: PathBuf,
@@ -31,7 +32,9 @@ impl Certificates {
             client: directory.join("client.pem"),
             client_key: directory.join("client.key"),
         };
-        files.sign(hosts).unwrap_or_else(|error| panic!("cannot make test certificates: {error}"));
+        files
+            .sign(hosts)
+            .unwrap_or_else(|error| panic!("cannot make test certificates: {error}"));
         files
     }
 
@@ -54,8 +57,15 @@ impl Certificates {
 }
 
 fn named(common_name: &str, hosts: &[&str]) -> Result<CertificateParams, Error> {
-    let mut params = CertificateParams::new(hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>())?;
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    let mut params = CertificateParams::new(
+        hosts
+            .iter()
+            .map(|&host| host.to_owned())
+            .collect::<Vec<_>>(),
+    )?;
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }

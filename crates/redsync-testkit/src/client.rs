@@ -10,8 +10,9 @@ use crate::resp::{self, Reply};
 
 /// A persistent connection to a server or to a [`Proxy`](crate::Proxy). It does not authenticate.
 ///
-/// Sending and receiving are separate, so that a test can pipeline requests or observe a missing reply. Use
-/// [`RedisServer::command`](crate::RedisServer::command) for commands that simply have to work.
+/// Sending and receiving are separate, so that a test can pipeline requests or observe a missing
+/// reply. Use [`RedisServer::command`](crate::RedisServer::command) for commands that simply have
+/// to work.
 #[derive(Debug)]
 pub struct Client {
     stream: BufReader<TcpStream>,
@@ -27,7 +28,9 @@ impl Client {
         let stream = TcpStream::connect(address)?;
         unless_ended(stream.set_nodelay(true))?;
         unless_ended(stream.set_write_timeout(Some(PATIENCE)))?;
-        Ok(Self { stream: BufReader::new(stream) })
+        Ok(Self {
+            stream: BufReader::new(stream),
+        })
     }
 
     /// Sends a command without waiting for the reply.
@@ -43,10 +46,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`WouldBlock`](io::ErrorKind::WouldBlock) if nothing arrives within `timeout`, which must not be zero;
-    /// [`UnexpectedEof`](io::ErrorKind::UnexpectedEof) if the server closed the connection;
-    /// [`ConnectionReset`](io::ErrorKind::ConnectionReset) if it was reset. After `WouldBlock`, the
-    /// connection is still usable unless half a reply had arrived.
+    /// [`WouldBlock`](io::ErrorKind::WouldBlock) if nothing arrives within `timeout`, which must
+    /// not be zero; [`UnexpectedEof`](io::ErrorKind::UnexpectedEof) if the server closed the
+    /// connection; [`ConnectionReset`](io::ErrorKind::ConnectionReset) if it was reset. After
+    /// `WouldBlock`, the connection is still usable unless half a reply had arrived.
     pub fn receive_within(&mut self, timeout: Duration) -> io::Result<Reply> {
         unless_ended(self.stream.get_ref().set_read_timeout(Some(timeout)))?;
         Reply::read(&mut self.stream)
@@ -63,8 +66,8 @@ impl Client {
     }
 }
 
-/// Ignores that macOS refuses options for a connection that has ended. The next read or write reports the
-/// end.
+/// Ignores that macOS refuses options for a connection that has ended. The next read or write
+/// reports the end.
 fn unless_ended(option: io::Result<()>) -> io::Result<()> {
     match option {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(()),

@@ -1,4 +1,5 @@
-//! A clock under the test's control: the server runs under libfaketime, which reads the time from a file.
+//! A clock under the test's control: the server runs under libfaketime, which reads the time from a
+//! file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,9 +11,13 @@ use crate::directory::ServerDirectory;
 pub(crate) fn drive(command: &mut Command, directory: &ServerDirectory) {
     let library = faketime_library();
     command
-        // Preloads glibc's allocator before libfaketime. Debian's server uses jemalloc, which reads the time
-        // in its first allocation, and libfaketime allocates while it loads. Neither is ready for the other.
-        .env("LD_PRELOAD", format!("libc_malloc_debug.so.0:{}", library.display()))
+        // Preloads glibc's allocator before libfaketime. Debian's server uses jemalloc, which reads
+        // the time in its first allocation, and libfaketime allocates while it loads. Neither is
+        // ready for the other.
+        .env(
+            "LD_PRELOAD",
+            format!("libc_malloc_debug.so.0:{}", library.display()),
+        )
         .env("FAKETIME_TIMESTAMP_FILE", file(directory))
         .env("FAKETIME_FMT", "%s")
         .env("TZ", "UTC")
@@ -25,8 +30,8 @@ pub(crate) fn drive(command: &mut Command, directory: &ServerDirectory) {
 pub(crate) fn write(directory: &ServerDirectory, micros: u64) {
     let (seconds, fraction) = (micros / 1_000_000, micros % 1_000_000);
     let (file, new) = (file(directory), directory.path().join("clock.new"));
-    // libfaketime truncates the fraction as a double, so half a microsecond is added. Replaces the file in
-    // one step, because the server may read it at any moment.
+    // libfaketime truncates the fraction as a double, so half a microsecond is added. Replaces the
+    // file in one step, because the server may read it at any moment.
     fs::write(&new, format!("{seconds}.{fraction:06}5\n"))
         .and_then(|()| fs::rename(&new, &file))
         .unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
@@ -36,8 +41,8 @@ fn file(directory: &ServerDirectory) -> PathBuf {
     directory.path().join("clock")
 }
 
-/// Returns the path of libfaketime, which gives a program another clock: preload it, and set `FAKETIME` to
-/// `+5s`. Searches the directories where distributions install it.
+/// Returns the path of libfaketime, which gives a program another clock: preload it, and set
+/// `FAKETIME` to `+5s`. Searches the directories where distributions install it.
 ///
 /// # Panics
 ///
@@ -47,9 +52,13 @@ pub fn faketime_library() -> PathBuf {
     let parents = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(Path::new);
     let below = |parent: &Path| {
         let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path().join(NAME)).collect::<Vec<_>>()
+        entries
+            .map(|entry| entry.path().join(NAME))
+            .collect::<Vec<_>>()
     };
-    let places = parents.iter().flat_map(|parent| [vec![parent.join(NAME)], below(parent)].concat());
+    let places = parents
+        .iter()
+        .flat_map(|parent| [vec![parent.join(NAME)], below(parent)].concat());
     places.into_iter().find(|place| place.exists()).unwrap_or_else(|| {
         panic!("there is no libfaketime to drive a server's clock with; install it with: apt-get install faketime")
     })

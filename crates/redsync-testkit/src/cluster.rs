@@ -7,13 +7,15 @@ use crate::builder::Mode;
 use crate::wait::wait_for_agreement;
 use crate::{RedisServer, Reply, wait_until};
 
-/// A cluster of three primaries, which own a third of the slots each, and a replica of each of them.
+/// A cluster of three primaries, which own a third of the slots each, and a replica of each of
+/// them.
 ///
-/// The cluster calls a server down after a second of silence. A failover takes two to three seconds.
+/// The cluster calls a server down after a second of silence. A failover takes two to three
+/// seconds.
 ///
-/// The servers have numbers: 0 to 2 start as primaries, and 3 to 5 as their replicas, in the same order. They
-/// keep their data, ports and numbers when they restart. Dropping the cluster ends all processes, also paused
-/// ones.
+/// The servers have numbers: 0 to 2 start as primaries, and 3 to 5 as their replicas, in the same
+/// order. They keep their data, ports and numbers when they restart. Dropping the cluster ends all
+/// processes, also paused ones.
 ///
 /// ```no_run
 /// use redsync_testkit::Cluster;
@@ -33,7 +35,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all six servers. Returns when each of them serves all slots, and the replicas are in sync.
+    /// Starts all six servers. Returns when each of them serves all slots, and the replicas are in
+    /// sync.
     #[track_caller]
     pub fn start() -> Self {
         let server = RedisServer::builder()
@@ -44,7 +47,9 @@ impl Cluster {
             .config("cluster-node-timeout", "1000")
             // The cluster lists a replica only after this first sign of life from its primary.
             .config("repl-ping-replica-period", "1");
-        let cluster = Self { servers: server.start_many(2 * PRIMARIES) };
+        let cluster = Self {
+            servers: server.start_many(2 * PRIMARIES),
+        };
         cluster.introduce();
         cluster.assign_roles();
         cluster.await_completeness();
@@ -65,29 +70,51 @@ impl Cluster {
     /// The slot of a key.
     #[track_caller]
     pub fn slot_of(&self, key: &str) -> u16 {
-        let server = self.awake().next().unwrap_or_else(|| panic!("all servers of the cluster are down"));
+        let server = self
+            .awake()
+            .next()
+            .unwrap_or_else(|| panic!("all servers of the cluster are down"));
         let slot = server.command(&["CLUSTER", "KEYSLOT", key]).int();
         u16::try_from(slot).unwrap_or_else(|_| unreachable!("there are 16384 slots"))
     }
 
-    /// The number of the primary that owns a slot, even if it is down. Waits until the servers agree.
+    /// The number of the primary that owns a slot, even if it is down. Waits until the servers
+    /// agree.
     #[track_caller]
     pub fn owner(&self, slot: u16) -> usize {
-        wait_for_agreement(&format!("the servers agree on the owner of slot {slot}"), DEADLINE, || {
-            let owner = |server: &RedisServer| {
-                let mut owners = self.owners(server).into_iter();
-                owners.find(|(slots, _)| slots.contains(&i64::from(slot))).map(|(_, owner)| owner)
-            };
-            self.awake().filter_map(owner).collect()
-        })
+        wait_for_agreement(
+            &format!("the servers agree on the owner of slot {slot}"),
+            DEADLINE,
+            || {
+                let owner = |server: &RedisServer| {
+                    let mut owners = self.owners(server).into_iter();
+                    owners
+                        .find(|(slots, _)| slots.contains(&i64::from(slot)))
+                        .map(|(_, owner)| owner)
+                };
+                self.awake().filter_map(owner).collect()
+            },
+        )
     }
 
-    /// Moves a slot and its keys to another primary: at once if the servers can (Valkey 9), and else key by
-    /// key. Returns when all servers know it.
+    /// Moves a slot and its keys to another primary: at once if the servers can (Valkey 9), and
+    /// else key by key. Returns when all servers know it.
     #[track_caller]
     pub fn move_slot(&self, slot: u16, to: usize) {
-        let (source, number, target) = (self.server(self.owner(slot)), slot.to_string(), id(self.server(to)));
-        let at_once = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &number, &number, "NODE", &target];
+        let (source, number, target) = (
+            self.server(self.owner(slot)),
+            slot.to_string(),
+            id(self.server(to)),
+        );
+        let at_once = [
+            "CLUSTER",
+            "MIGRATESLOTS",
+            "SLOTSRANGE",
+            &number,
+            &number,
+            "NODE",
+            &target,
+        ];
         match source.command(&at_once) == ok() {
             true => wait_until("the slot has moved", DEADLINE, || self.owner(slot) == to),
             false => self.begin_move(slot, to).finish(),
@@ -99,9 +126,20 @@ impl Cluster {
     pub fn begin_move(&self, slot: u16, to: usize) -> SlotMove<'_> {
         let (source, target) = (self.server(self.owner(slot)), self.server(to));
         let number = slot.to_string();
-        succeed(target, &["CLUSTER", "SETSLOT", &number, "IMPORTING", &id(source)]);
-        succeed(source, &["CLUSTER", "SETSLOT", &number, "MIGRATING", &id(target)]);
-        SlotMove { cluster: self, slot, source, target }
+        succeed(
+            target,
+            &["CLUSTER", "SETSLOT", &number, "IMPORTING", &id(source)],
+        );
+        succeed(
+            source,
+            &["CLUSTER", "SETSLOT", &number, "MIGRATING", &id(target)],
+        );
+        SlotMove {
+            cluster: self,
+            slot,
+            source,
+            target,
+        }
     }
 
     /// Kills a primary like a crash (SIGKILL).
@@ -112,12 +150,15 @@ impl Cluster {
     #[track_caller]
     pub fn kill_primary(&self, number: usize) {
         let server = self.server(number);
-        assert!(server.info("replication").contains("role:master"), "server {number} is no primary");
+        assert!(
+            server.info("replication").contains("role:master"),
+            "server {number} is no primary"
+        );
         server.kill();
     }
 
-    /// Waits until the replica of the primary `old` owns its slots, and the cluster serves all slots. Returns
-    /// the number of the new primary.
+    /// Waits until the replica of the primary `old` owns its slots, and the cluster serves all
+    /// slots. Returns the number of the new primary.
     ///
     /// # Panics
     ///
@@ -126,11 +167,15 @@ impl Cluster {
     pub fn await_failover(&self, old: usize) -> usize {
         let new = (old + PRIMARIES) % self.servers.len();
         for server in self.awake() {
-            wait_until(&format!("server {new} takes over the slots of server {old}"), DEADLINE, || {
-                let owners = self.owners(server);
-                let owns = |number| owners.iter().any(|(_, owner)| *owner == number);
-                owns(new) && !owns(old) && serves(server)
-            });
+            wait_until(
+                &format!("server {new} takes over the slots of server {old}"),
+                DEADLINE,
+                || {
+                    let owners = self.owners(server);
+                    let owns = |number| owners.iter().any(|(_, owner)| *owner == number);
+                    owns(new) && !owns(old) && serves(server)
+                },
+            );
         }
         new
     }
@@ -138,11 +183,17 @@ impl Cluster {
     /// Makes each server known to all others.
     fn introduce(&self) {
         for (number, server) in self.servers.iter().enumerate() {
-            // The server with the higher epoch wins a dispute about a slot. Allowed only before it knows
-            // another one.
-            succeed(server, &["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()]);
+            // The server with the higher epoch wins a dispute about a slot. Allowed only before it
+            // knows another one.
+            succeed(
+                server,
+                &["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()],
+            );
             for other in &self.servers[..number] {
-                succeed(server, &["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
+                succeed(
+                    server,
+                    &["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()],
+                );
             }
         }
     }
@@ -152,9 +203,12 @@ impl Cluster {
         let (primaries, replicas) = self.servers.split_at(PRIMARIES);
         for (number, primary) in primaries.iter().enumerate() {
             let first_slot = |number| number * SLOTS / PRIMARIES;
-            let slots: Vec<String> =
-                (first_slot(number)..first_slot(number + 1)).map(|slot| slot.to_string()).collect();
-            let command = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str));
+            let slots: Vec<String> = (first_slot(number)..first_slot(number + 1))
+                .map(|slot| slot.to_string())
+                .collect();
+            let command = ["CLUSTER", "ADDSLOTS"]
+                .into_iter()
+                .chain(slots.iter().map(String::as_str));
             succeed(primary, &command.collect::<Vec<_>>());
         }
         for (primary, replica) in primaries.iter().zip(replicas) {
@@ -167,16 +221,24 @@ impl Cluster {
 
     fn await_completeness(&self) {
         for server in &self.servers {
-            wait_until("a server knows all primaries and replicas, and serves", DEADLINE, || {
-                let slots = server.command(&["CLUSTER", "SLOTS"]);
-                // The first and the last slot, the primary, its replica.
-                let is_complete = |range: &Reply| range.array().len() == 4;
-                slots.array().len() == PRIMARIES && slots.array().iter().all(is_complete) && serves(server)
-            });
+            wait_until(
+                "a server knows all primaries and replicas, and serves",
+                DEADLINE,
+                || {
+                    let slots = server.command(&["CLUSTER", "SLOTS"]);
+                    // The first and the last slot, the primary, its replica.
+                    let is_complete = |range: &Reply| range.array().len() == 4;
+                    slots.array().len() == PRIMARIES
+                        && slots.array().iter().all(is_complete)
+                        && serves(server)
+                },
+            );
         }
         for replica in &self.servers[PRIMARIES..] {
             wait_until("a replica is in sync", DEADLINE, || {
-                replica.info("replication").contains("master_link_status:up")
+                replica
+                    .info("replication")
+                    .contains("master_link_status:up")
             });
         }
     }
@@ -186,10 +248,18 @@ impl Cluster {
         let owner = |range: &Reply| {
             let range = range.array();
             let port = range[2].array()[1].int();
-            let owner = self.servers.iter().position(|server| i64::from(server.port()) == port)?;
+            let owner = self
+                .servers
+                .iter()
+                .position(|server| i64::from(server.port()) == port)?;
             Some((range[0].int()..=range[1].int(), owner))
         };
-        server.command(&["CLUSTER", "SLOTS"]).array().iter().filter_map(owner).collect()
+        server
+            .command(&["CLUSTER", "SLOTS"])
+            .array()
+            .iter()
+            .filter_map(owner)
+            .collect()
     }
 
     /// The servers that can answer.
@@ -200,9 +270,9 @@ impl Cluster {
 
 /// A slot that is moving from one primary to another.
 ///
-/// Until [`finish`](Self::finish), the old owner answers `ASK` for keys that have moved or do not exist. For
-/// a command with keys in both places, it answers `TRYAGAIN`; before version 7, the new owner does. Dropping
-/// this value leaves the slot in that state.
+/// Until [`finish`](Self::finish), the old owner answers `ASK` for keys that have moved or do not
+/// exist. For a command with keys in both places, it answers `TRYAGAIN`; before version 7, the new
+/// owner does. Dropping this value leaves the slot in that state.
 #[derive(Debug)]
 #[must_use = "the slot moves when this is finished"]
 pub struct SlotMove<'cluster> {
@@ -217,8 +287,13 @@ impl SlotMove<'_> {
     #[track_caller]
     pub fn move_key(&self, key: &str) {
         let port = self.target.port().to_string();
-        let reply = self.source.command(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
-        assert!(reply == ok() || reply == Reply::Status("NOKEY".to_owned()), "MIGRATE {key}: {reply}");
+        let reply = self
+            .source
+            .command(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
+        assert!(
+            reply == ok() || reply == Reply::Status("NOKEY".to_owned()),
+            "MIGRATE {key}: {reply}"
+        );
     }
 
     /// Moves the other keys and then the slot. Returns when all servers know the new owner.
@@ -226,20 +301,26 @@ impl SlotMove<'_> {
     pub fn finish(self) {
         let slot = self.slot.to_string();
         loop {
-            let keys = self.source.command(&["CLUSTER", "GETKEYSINSLOT", &slot, "100"]);
+            let keys = self
+                .source
+                .command(&["CLUSTER", "GETKEYSINSLOT", &slot, "100"]);
             if keys.array().is_empty() {
                 break;
             }
-            keys.array().iter().for_each(|key| self.move_key(key.text()));
+            keys.array()
+                .iter()
+                .for_each(|key| self.move_key(key.text()));
         }
         // The new owner comes first, because otherwise the slot would have no owner in between.
         let new_owner = id(self.target);
         for server in [self.target, self.source] {
             succeed(server, &["CLUSTER", "SETSLOT", &slot, "NODE", &new_owner]);
         }
-        wait_until("all servers know the new owner of the slot", DEADLINE, || {
-            self.cluster.server(self.cluster.owner(self.slot)).port() == self.target.port()
-        });
+        wait_until(
+            "all servers know the new owner of the slot",
+            DEADLINE,
+            || self.cluster.server(self.cluster.owner(self.slot)).port() == self.target.port(),
+        );
     }
 }
 
@@ -249,7 +330,10 @@ fn id(server: &RedisServer) -> String {
 
 /// True if the server takes commands: it knows an owner for each slot, and none of them is down.
 fn serves(server: &RedisServer) -> bool {
-    server.command(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
+    server
+        .command(&["CLUSTER", "INFO"])
+        .text()
+        .contains("cluster_state:ok")
 }
 
 #[track_caller]

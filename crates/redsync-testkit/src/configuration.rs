@@ -1,4 +1,5 @@
-//! The `redis.conf` of a server. Unlike arguments, a file keeps passwords out of the list of processes.
+//! The `redis.conf` of a server. Unlike arguments, a file keeps passwords out of the list of
+//! processes.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -34,8 +35,8 @@ pub(crate) fn configuration(
     file.add("loglevel", "warning");
     file.add("daemonize", "no");
     file.add("save", r#""""#);
-    // Otherwise, a new replica gets its first change up to a second late. The primary counts it as in sync
-    // nevertheless, and would lose acknowledged writes in a failover.
+    // Otherwise, a new replica gets its first change up to a second late. The primary counts it as
+    // in sync nevertheless, and would lose acknowledged writes in a failover.
     file.add("repl-diskless-sync", "no");
 
     if builder.persistent {
@@ -47,9 +48,15 @@ pub(crate) fn configuration(
 
     if let Some(endpoint) = tls {
         file.add("tls-port", endpoint.port.number());
-        file.add("tls-ca-cert-file", quoted_path(&endpoint.certificates.authority));
+        file.add(
+            "tls-ca-cert-file",
+            quoted_path(&endpoint.certificates.authority),
+        );
         file.add("tls-cert-file", quoted_path(&endpoint.certificates.server));
-        file.add("tls-key-file", quoted_path(&endpoint.certificates.server_key));
+        file.add(
+            "tls-key-file",
+            quoted_path(&endpoint.certificates.server_key),
+        );
         file.add(
             "tls-auth-clients",
             match endpoint.client_certificates {
@@ -64,7 +71,10 @@ pub(crate) fn configuration(
     }
     for user in &builder.users {
         let password = quoted(&format!(">{}", user.password));
-        file.add("user", format_args!("{} on {password} {}", user.name, user.acl_rules));
+        file.add(
+            "user",
+            format_args!("{} on {password} {}", user.name, user.acl_rules),
+        );
     }
     if let Some(kit) = builder.credentials()
         && let Some(name) = &kit.user

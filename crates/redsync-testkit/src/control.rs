@@ -9,8 +9,8 @@ use crate::RedisServer;
 use crate::builder::Credentials;
 use crate::resp::{self, Reply};
 
-/// The control channel. Each command uses a new connection, so that a late answer cannot be mistaken for the
-/// next one.
+/// The control channel. Each command uses a new connection, so that a late answer cannot be
+/// mistaken for the next one.
 impl RedisServer {
     /// Sends a command and returns its answer, which may be [`Reply::Error`].
     ///
@@ -25,15 +25,26 @@ impl RedisServer {
     /// Like [`command`](Self::command), as another user.
     #[track_caller]
     pub fn command_as(&self, user: &str, password: &str, command: &[&str]) -> Reply {
-        let credentials = Credentials { user: Some(user.to_owned()), password: password.to_owned() };
+        let credentials = Credentials {
+            user: Some(user.to_owned()),
+            password: password.to_owned(),
+        };
         self.answer(Some(&credentials), command)
     }
 
     #[track_caller]
     fn answer(&self, credentials: Option<&Credentials>, command: &[&str]) -> Reply {
-        match ask(&self.socket(), credentials, command, Duration::from_secs(20)) {
+        match ask(
+            &self.socket(),
+            credentials,
+            command,
+            Duration::from_secs(20),
+        ) {
             Ok(reply) => reply,
-            Err(error) => panic!("no answer to {command:?} on {}: {error}", self.socket().display()),
+            Err(error) => panic!(
+                "no answer to {command:?} on {}: {error}",
+                self.socket().display()
+            ),
         }
     }
 
@@ -45,7 +56,12 @@ impl RedisServer {
     ///
     /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 2 s.
     pub fn try_command(&self, command: &[&str]) -> io::Result<Reply> {
-        ask(&self.socket(), self.credentials(), command, Duration::from_secs(2))
+        ask(
+            &self.socket(),
+            self.credentials(),
+            command,
+            Duration::from_secs(2),
+        )
     }
 
     /// Returns the value of a string key. `None` if there is no such key.
@@ -67,7 +83,8 @@ impl RedisServer {
         assert_eq!(reply, Reply::Status("OK".to_owned()), "SET {key}");
     }
 
-    /// Returns the milliseconds until a key expires; -1 if it never expires, -2 if there is no such key.
+    /// Returns the milliseconds until a key expires; -1 if it never expires, -2 if there is no such
+    /// key.
     #[track_caller]
     pub fn pttl(&self, key: &str) -> i64 {
         self.command(&["PTTL", key]).int()
@@ -76,8 +93,12 @@ impl RedisServer {
     /// All keys of database 0, sorted.
     #[track_caller]
     pub fn keys(&self) -> Vec<String> {
-        let mut keys: Vec<String> =
-            self.command(&["KEYS", "*"]).array().iter().map(|key| key.text().to_owned()).collect();
+        let mut keys: Vec<String> = self
+            .command(&["KEYS", "*"])
+            .array()
+            .iter()
+            .map(|key| key.text().to_owned())
+            .collect();
         keys.sort();
         keys
     }
@@ -85,19 +106,25 @@ impl RedisServer {
     /// Removes all keys of all databases.
     #[track_caller]
     pub fn flushall(&self) {
-        assert_eq!(self.command(&["FLUSHALL"]), Reply::Status("OK".to_owned()), "FLUSHALL");
+        assert_eq!(
+            self.command(&["FLUSHALL"]),
+            Reply::Status("OK".to_owned()),
+            "FLUSHALL"
+        );
     }
 
-    /// Returns the number of waiters in the queue of the lock `name`, which must not contain a hash tag. Each
-    /// waiter has two members in the sorted set.
+    /// Returns the number of waiters in the queue of the lock `name`, which must not contain a hash
+    /// tag. Each waiter has two members in the sorted set.
     #[track_caller]
     pub fn waiting(&self, name: &str) -> usize {
-        let members = self.command(&["ZCARD", &format!("{{{name}}}:redsync:line")]).int();
+        let members = self
+            .command(&["ZCARD", &format!("{{{name}}}:redsync:line")])
+            .int();
         usize::try_from(members / 2).unwrap_or_else(|_| unreachable!("a set has no negative size"))
     }
 
-    /// Returns how often the server has executed a command since its start. Includes calls inside scripts and
-    /// the kit's own. Names a subcommand as in `config|get`.
+    /// Returns how often the server has executed a command since its start. Includes calls inside
+    /// scripts and the kit's own. Names a subcommand as in `config|get`.
     #[track_caller]
     pub fn command_count(&self, name: &str) -> u64 {
         let [count] = self.command_counts([name]);
@@ -134,8 +161,11 @@ fn ask(
     let mut connection = BufReader::new(stream);
 
     if let Some(Credentials { user, password }) = credentials {
-        let auth: Vec<&str> =
-            ["AUTH"].into_iter().chain(user.as_deref()).chain([password.as_str()]).collect();
+        let auth: Vec<&str> = ["AUTH"]
+            .into_iter()
+            .chain(user.as_deref())
+            .chain([password.as_str()])
+            .collect();
         connection.get_mut().write_all(&resp::encode(&auth))?;
         if let Reply::Error(message) = Reply::read(&mut connection)? {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));

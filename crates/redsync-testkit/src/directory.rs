@@ -18,7 +18,10 @@ impl ServerDirectory {
             .prefix(place::NAME_PREFIX)
             .tempdir_in(place::parent())
             .unwrap_or_else(|error| {
-                panic!("cannot make a directory in {}: {error}", place::parent().display())
+                panic!(
+                    "cannot make a directory in {}: {error}",
+                    place::parent().display()
+                )
             })
             .keep();
         notify(&Notice::DirectoryMade(&path));

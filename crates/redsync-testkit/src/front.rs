@@ -1,7 +1,7 @@
 //! A proxy that reads RESP, and makes real servers behave like something else.
 //!
-//! Each client gets a thread and a connection to each server. The thread handles one command at a time.
-//! Scripts run on the real server, after a few lines of Lua that imitate the quirks.
+//! Each client gets a thread and a connection to each server. The thread handles one command at a
+//! time. Scripts run on the real server, after a few lines of Lua that imitate the quirks.
 
 mod lua;
 mod quirk;
@@ -17,7 +17,8 @@ use crate::server::RedisServer;
 pub use quirk::Quirk;
 use session::Shared;
 
-/// An address on 127.0.0.1 at which real servers answer with [`Quirk`]s. Dropping it closes its connections.
+/// An address on 127.0.0.1 at which real servers answer with [`Quirk`]s. Dropping it closes its
+/// connections.
 ///
 /// ```
 /// use redsync_testkit::{Client, Front, Quirk, RedisServer};
@@ -45,20 +46,30 @@ impl Front {
 
     /// Starts a front that spreads keys over `shards` by their hash tags, as Predixy and Envoy do.
     ///
-    /// A script goes to the shard of its fourth word, which is its first key if it has one. Another command
-    /// goes to the shard of its second word. `HELLO`, `AUTH`, `SELECT` and `SCRIPT` go to all shards, and
-    /// `SCAN` walks through them.
+    /// A script goes to the shard of its fourth word, which is its first key if it has one. Another
+    /// command goes to the shard of its second word. `HELLO`, `AUTH`, `SELECT` and `SCRIPT` go to
+    /// all shards, and `SCAN` walks through them.
     pub fn before_shards(shards: &[RedisServer], quirks: &[Quirk]) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let bound = listener.and_then(|listener| Ok((listener.local_addr()?, listener)));
-        let (address, listener) = bound.unwrap_or_else(|error| panic!("cannot listen on 127.0.0.1: {error}"));
-        let shared = Arc::new(Shared::new(shards.iter().map(RedisServer::port).collect(), quirks));
+        let (address, listener) =
+            bound.unwrap_or_else(|error| panic!("cannot listen on 127.0.0.1: {error}"));
+        let shared = Arc::new(Shared::new(
+            shards.iter().map(RedisServer::port).collect(),
+            quirks,
+        ));
         let is_ending = Arc::new(AtomicBool::new(false));
         let listening = thread::spawn({
             let (shared, is_ending) = (Arc::clone(&shared), Arc::clone(&is_ending));
             move || listen(&listener, &shared, &is_ending)
         });
-        Self { address, userinfo: shards[0].userinfo(), shared, is_ending, listening: Some(listening) }
+        Self {
+            address,
+            userinfo: shards[0].userinfo(),
+            shared,
+            is_ending,
+            listening: Some(listening),
+        }
     }
 
     /// `redis://127.0.0.1:PORT`, with `:PASSWORD@` if the server has a password.
@@ -76,8 +87,8 @@ impl Front {
         self.address.port()
     }
 
-    /// Returns how often clients have sent a command, such as `HELLO`. Includes refused ones, but no calls
-    /// inside scripts.
+    /// Returns how often clients have sent a command, such as `HELLO`. Includes refused ones, but
+    /// no calls inside scripts.
     pub fn command_count(&self, name: &str) -> u64 {
         self.shared.count(name)
     }
@@ -87,7 +98,8 @@ impl Drop for Front {
     fn drop(&mut self) {
         self.is_ending.store(true, Ordering::SeqCst);
         // Only a connection ends the wait in `accept`.
-        if let (Ok(_), Some(listening)) = (TcpStream::connect(self.address), self.listening.take()) {
+        if let (Ok(_), Some(listening)) = (TcpStream::connect(self.address), self.listening.take())
+        {
             _ = listening.join();
         }
     }
@@ -96,7 +108,11 @@ impl Drop for Front {
 /// Serves each client on a thread of its own. Closes all connections at the end.
 fn listen(listener: &TcpListener, shared: &Arc<Shared>, is_ending: &AtomicBool) {
     let mut clients = Vec::new();
-    for client in listener.incoming().take_while(|_| !is_ending.load(Ordering::SeqCst)).flatten() {
+    for client in listener
+        .incoming()
+        .take_while(|_| !is_ending.load(Ordering::SeqCst))
+        .flatten()
+    {
         let (client, shared) = (Arc::new(client), Arc::clone(shared));
         clients.push(Arc::downgrade(&client));
         thread::spawn(move || {

@@ -1,7 +1,7 @@
 //! Bounded random tests: runs a parser on mutations of a small corpus.
 //!
-//! The seed alone determines a run. If the target panics, the test prints the input in the syntax of the
-//! corpus, so that you can append it there.
+//! The seed alone determines a run. If the target panics, the test prints the input in the syntax
+//! of the corpus, so that you can append it there.
 
 use std::time::{Duration, Instant};
 
@@ -11,17 +11,20 @@ pub const INPUTS_VARIABLE: &str = "REDSYNC_FUZZ_INPUTS";
 /// The seed of all targets. Default: drawn from the clock.
 pub const SEED_VARIABLE: &str = "REDSYNC_FUZZ_SEED";
 
-/// Runs `target` on each entry of `corpus`, and then on mutations of them, [`INPUTS_VARIABLE`] inputs in all.
-/// Prints the number of inputs and the seed.
+/// Runs `target` on each entry of `corpus`, and then on mutations of them, [`INPUTS_VARIABLE`]
+/// inputs in all. Prints the number of inputs and the seed.
 ///
-/// Each line of `corpus` is an entry in the syntax of Rust byte strings. Lines that begin with `#` are
-/// comments. Without [`INPUTS_VARIABLE`], a slow target stops after two seconds.
+/// Each line of `corpus` is an entry in the syntax of Rust byte strings. Lines that begin with `#`
+/// are comments. Without [`INPUTS_VARIABLE`], a slow target stops after two seconds.
 ///
 /// # Panics
 ///
 /// If `target` panics, after printing the input. Also if a variable is not a number.
 pub fn fuzz(name: &str, corpus: &str, mut target: impl FnMut(&[u8])) {
-    let (number, seed) = (variable(INPUTS_VARIABLE), variable(SEED_VARIABLE).unwrap_or_else(clock));
+    let (number, seed) = (
+        variable(INPUTS_VARIABLE),
+        variable(SEED_VARIABLE).unwrap_or_else(clock),
+    );
     let inputs = number.unwrap_or(QUICK);
     let seeds = entries(corpus);
     assert!(!seeds.is_empty(), "the corpus of {name} is empty");
@@ -31,11 +34,19 @@ pub fn fuzz(name: &str, corpus: &str, mut target: impl FnMut(&[u8])) {
     let mut given = 0;
     while given < inputs {
         input.clear();
-        match usize::try_from(given).ok().and_then(|given| seeds.get(given)) {
+        match usize::try_from(given)
+            .ok()
+            .and_then(|given| seeds.get(given))
+        {
             Some(seed) => input.extend_from_slice(seed),
             None => mutate(&seeds, &mut random, &mut input),
         }
-        let current = CurrentInput { name, seed, number: given, input: &input };
+        let current = CurrentInput {
+            name,
+            seed,
+            number: given,
+            input: &input,
+        };
         target(&input);
         std::mem::forget(current);
         given += 1;
@@ -57,7 +68,10 @@ const LONGEST: usize = 4_096;
 
 fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number")),
+    )
 }
 
 fn clock() -> u64 {
@@ -75,7 +89,12 @@ struct CurrentInput<'a> {
 
 impl Drop for CurrentInput<'_> {
     fn drop(&mut self) {
-        let Self { name, seed, number, input } = self;
+        let Self {
+            name,
+            seed,
+            number,
+            input,
+        } = self;
         eprintln!(
             "fuzz: {name}: input {number} of {SEED_VARIABLE}={seed}; for the corpus:\n{}",
             input.escape_ascii()
@@ -85,7 +104,11 @@ impl Drop for CurrentInput<'_> {
 
 /// Parses the lines of a corpus.
 fn entries(corpus: &str) -> Vec<Vec<u8>> {
-    corpus.lines().filter(|line| !line.starts_with('#')).map(unescaped).collect()
+    corpus
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(unescaped)
+        .collect()
 }
 
 fn unescaped(line: &str) -> Vec<u8> {
@@ -103,7 +126,9 @@ fn unescaped(line: &str) -> Vec<u8> {
             b'r' => b'\r',
             b't' => b'\t',
             b'x' => {
-                let digits = rest.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+                let digits = rest
+                    .get(..2)
+                    .and_then(|digits| std::str::from_utf8(digits).ok());
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 rest = rest.get(2..).unwrap_or_default();
                 byte.unwrap_or_else(|| panic!("a broken \\x in the corpus: {line}"))
@@ -159,8 +184,14 @@ fn mutate(seeds: &[Vec<u8>], random: &mut Random, input: &mut Vec<u8>) {
 
 /// The range of the first digits at or after `at`. Empty at the end of the input if there are none.
 fn number_in(input: &[u8], at: usize) -> std::ops::Range<usize> {
-    let from = input[at..].iter().position(u8::is_ascii_digit).map_or(input.len(), |from| at + from);
-    let digits = input[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let from = input[at..]
+        .iter()
+        .position(u8::is_ascii_digit)
+        .map_or(input.len(), |from| at + from);
+    let digits = input[from..]
+        .iter()
+        .take_while(|byte| byte.is_ascii_digit())
+        .count();
     from..from + digits
 }
 

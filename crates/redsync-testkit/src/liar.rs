@@ -54,8 +54,8 @@ struct State {
 }
 
 impl Liar {
-    /// Starts a server that answers each command with the result of `lie`. If that is `None`, it answers as
-    /// an honest server.
+    /// Starts a server that answers each command with the result of `lie`. If that is `None`, it
+    /// answers as an honest server.
     #[track_caller]
     pub fn start(lie: impl Fn(Stage, &[String]) -> Option<Lie> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0))
@@ -70,7 +70,11 @@ impl Liar {
                 }
                 shared.connections.fetch_add(1, Ordering::Relaxed);
                 if let Ok(stream) = stream.try_clone() {
-                    shared.streams.lock().unwrap_or_else(PoisonError::into_inner).push(stream);
+                    shared
+                        .streams
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .push(stream);
                 }
                 let (shared, lie) = (Arc::clone(&shared), Arc::clone(&lie));
                 // The thread ends with its connection.
@@ -99,7 +103,13 @@ impl Liar {
 impl Drop for Liar {
     fn drop(&mut self) {
         self.state.is_over.store(true, Ordering::Release);
-        for stream in self.state.streams.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for stream in self
+            .state
+            .streams
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .drain(..)
+        {
             let _ = stream.shutdown(Shutdown::Both);
         }
         // Wakes the thread, which waits for a connection.
@@ -117,8 +127,10 @@ fn serve(
     let mut replies = stream;
     loop {
         let command = resp::read_command(&mut requests).ok()?;
-        let command: Vec<String> =
-            command.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+        let command: Vec<String> = command
+            .iter()
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect();
         state.requests.fetch_add(1, Ordering::Relaxed);
         let stage = stage(&command);
         match lie(stage, &command) {
@@ -157,12 +169,21 @@ fn honest(stage: Stage, command: &[String], port: u16) -> Vec<u8> {
     let text = |text: &str| format!("${}\r\n{text}\r\n", text.len());
     let last = |from_end: usize| {
         let at = command.len().checked_sub(from_end);
-        at.and_then(|at| command.get(at)).cloned().unwrap_or_default()
+        at.and_then(|at| command.get(at))
+            .cloned()
+            .unwrap_or_default()
     };
     let reply = match stage {
-        Stage::Hello => format!("%2\r\n{}{}{}:3\r\n", text("server"), text("redis"), text("proto")),
+        Stage::Hello => format!(
+            "%2\r\n{}{}{}:3\r\n",
+            text("server"),
+            text("redis"),
+            text("proto")
+        ),
         Stage::Info => match last(1).as_str() {
-            "server" => text(&format!("run_id:{port:040}\r\nuptime_in_seconds:1000000\r\n")),
+            "server" => text(&format!(
+                "run_id:{port:040}\r\nuptime_in_seconds:1000000\r\n"
+            )),
             "replication" => text(&format!("role:master\r\nmaster_replid:{port:040}\r\n")),
             _ => text("maxmemory:0\r\n"),
         },

@@ -1,9 +1,9 @@
 //! Real `redis-server` processes for redsync's tests, and a real PostgreSQL.
 //!
-//! A [`RedisServer`] is a separate server process for one test. It listens on 127.0.0.1, on a reserved port,
-//! and keeps its files in a temporary directory. A test can pause, kill and restart it, and send commands
-//! without TCP. Dropping the server, also by a panic, ends the process and removes its files. If the test
-//! process itself is killed, a watchdog does so.
+//! A [`RedisServer`] is a separate server process for one test. It listens on 127.0.0.1, on a
+//! reserved port, and keeps its files in a temporary directory. A test can pause, kill and restart
+//! it, and send commands without TCP. Dropping the server, also by a panic, ends the process and
+//! removes its files. If the test process itself is killed, a watchdog does so.
 //!
 //! ```
 //! use redsync_testkit::RedisServer;
@@ -13,19 +13,22 @@
 //! assert_eq!(server.get("greeting").as_deref(), Some("hello"));
 //! ```
 //!
-//! [`Sentinels`] and a [`Cluster`] are several such servers, in which a replica takes over from a dead
-//! primary.
+//! [`Sentinels`] and a [`Cluster`] are several such servers, in which a replica takes over from a
+//! dead primary.
 //!
-//! A [`PostgresServer`] does the same for PostgreSQL, for tests of resources that a lock guards. Tests use it
-//! through `psql`.
+//! A [`PostgresServer`] does the same for PostgreSQL, for tests of resources that a lock guards.
+//! Tests use it through `psql`.
 //!
-//! A [`Proxy`] simulates a bad network before a server: it delays, drops, resets or refuses connections.
+//! A [`Proxy`] simulates a bad network before a server: it delays, drops, resets or refuses
+//! connections.
 //!
-//! A [`Front`] gives real servers the [`Quirk`]s of a provider, a proxy or a compatible server. [`Provider`]
-//! has the known combinations. [`Kvrocks`], [`Twemproxy`] and [`valkey`] start the real programs.
+//! A [`Front`] gives real servers the [`Quirk`]s of a provider, a proxy or a compatible server.
+//! [`Provider`] has the known combinations. [`Kvrocks`], [`Twemproxy`] and [`valkey`] start the
+//! real programs.
 //!
-//! The kit is synchronous and uses no Redis crate, so that it cannot share a bug with the code under test. It
-//! panics with a message instead of returning errors. It is for Linux and macOS. Driven clocks need Linux.
+//! The kit is synchronous and uses no Redis crate, so that it cannot share a bug with the code
+//! under test. It panics with a message instead of returning errors. It is for Linux and macOS.
+//! Driven clocks need Linux.
 //!
 //! | file | idea |
 //! |---|---|

@@ -3,8 +3,8 @@
 use crate::builder::{Mode, ServerBuilder};
 
 impl ServerBuilder {
-    /// Makes the server a sentinel that names this address as the primary `main`. It never starts a failover,
-    /// because it lacks a second sentinel's vote.
+    /// Makes the server a sentinel that names this address as the primary `main`. It never starts a
+    /// failover, because it lacks a second sentinel's vote.
     pub fn sentinel_of(self, host: &str, port: u16) -> Self {
         self.mode(Mode::Sentinel)
             .config("sentinel", format!("monitor main {host} {port} 2"))

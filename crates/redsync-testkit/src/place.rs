@@ -9,8 +9,9 @@ pub(crate) fn prefix() -> PathBuf {
     parent().join(NAME_PREFIX)
 }
 
-/// A directory in memory if there is room, because a server answers nobody while it waits for a busy disk.
-/// Otherwise the system's temporary directory, or `/tmp` if a unix socket's path would be too long there.
+/// A directory in memory if there is room, because a server answers nobody while it waits for a
+/// busy disk. Otherwise the system's temporary directory, or `/tmp` if a unix socket's path would
+/// be too long there.
 pub(crate) fn parent() -> PathBuf {
     if statvfs(MEMORY).is_ok_and(|memory| memory.f_blocks * memory.f_frsize >= ROOM)
         && access(MEMORY, Access::WRITE_OK).is_ok()
@@ -32,5 +33,6 @@ const MEMORY: &str = "/dev/shm";
 /// Enough for many PostgreSQL servers at once. Containers often have only 64 MiB.
 const ROOM: u64 = 2 << 30;
 
-/// macOS allows 103 bytes for the path of a unix socket, of which the names below the parent need about 35.
+/// macOS allows 103 bytes for the path of a unix socket, of which the names below the parent need
+/// about 35.
 const LONGEST_PARENT: usize = 64;

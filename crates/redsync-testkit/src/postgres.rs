@@ -15,11 +15,11 @@ use crate::process::ServerProcess;
 use crate::system::install_command;
 use crate::watchdog::{Notice, notify};
 
-/// A PostgreSQL server process for one test, with an empty database in a temporary directory. It listens only
-/// on a unix socket in this directory.
+/// A PostgreSQL server process for one test, with an empty database in a temporary directory. It
+/// listens only on a unix socket in this directory.
 ///
-/// PostgreSQL refuses to run as root, so the kit then starts it as the user `postgres`. Its data do not
-/// survive a crash of the machine. Dropping it ends the process and removes its files.
+/// PostgreSQL refuses to run as root, so the kit then starts it as the user `postgres`. Its data do
+/// not survive a crash of the machine. Dropping it ends the process and removes its files.
 #[derive(Debug)]
 pub struct PostgresServer {
     /// Declared first, so that the process ends before its directory is removed.
@@ -32,14 +32,17 @@ impl PostgresServer {
     ///
     /// # Panics
     ///
-    /// If PostgreSQL is not installed. Also if the server ends or does not answer; the message then contains
-    /// the end of its log.
+    /// If PostgreSQL is not installed. Also if the server ends or does not answer; the message then
+    /// contains the end of its log.
     pub fn start() -> Self {
         let directory = ServerDirectory::create();
         if geteuid().is_root() {
             let id = |option| number(&run(Command::new("id").args([option, USER])));
             chown(directory.path(), Some(id("-u")), Some(id("-g"))).unwrap_or_else(|error| {
-                panic!("cannot give {} to {USER}: {error}", directory.path().display())
+                panic!(
+                    "cannot give {} to {USER}: {error}",
+                    directory.path().display()
+                )
             });
         }
         let data = directory.path().join("data");
@@ -98,8 +101,16 @@ impl PostgresServer {
     fn await_first_answer(&mut self) {
         let began = Instant::now();
         loop {
-            let asked = self.psql().args(["-c", "SELECT 1"]).stdin(Stdio::null()).output();
-            if asked.unwrap_or_else(|error| panic!("{}", missing("psql", &error))).status.success() {
+            let asked = self
+                .psql()
+                .args(["-c", "SELECT 1"])
+                .stdin(Stdio::null())
+                .output();
+            if asked
+                .unwrap_or_else(|error| panic!("{}", missing("psql", &error)))
+                .status
+                .success()
+            {
                 return;
             }
             let ended = self.process.exit_status();
@@ -115,20 +126,22 @@ impl PostgresServer {
     fn psql(&self) -> Command {
         let mut psql = Command::new(installed("psql"));
         // Skips the start-up file, and prints only the values of a result.
-        psql.args(["-X", "-A", "-t", "-U", USER, "-d", "postgres", "-h"]).arg(self.dir());
+        psql.args(["-X", "-A", "-t", "-U", USER, "-d", "postgres", "-h"])
+            .arg(self.dir());
         psql
     }
 }
 
 impl Drop for PostgresServer {
     fn drop(&mut self) {
-        // Shuts down at once and frees shared memory. At the deadline, dropping the process kills it.
+        // Shuts down at once and frees shared memory. At the deadline, dropping the process kills
+        // it.
         self.process.end_in_order(Signal::QUIT);
     }
 }
 
-/// A session with a [`PostgresServer`] through `psql`. It has one connection, so a transaction may stay open
-/// between calls. Dropping it ends the session.
+/// A session with a [`PostgresServer`] through `psql`. It has one connection, so a transaction may
+/// stay open between calls. Dropping it ends the session.
 #[derive(Debug)]
 pub struct PsqlSession {
     child: Child,
@@ -146,12 +159,21 @@ impl PsqlSession {
             .spawn()
             .unwrap_or_else(|error| panic!("{}", missing("psql", &error)));
         let input = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().expect("the output was asked to be a pipe"));
-        Self { child, input, output }
+        let output = BufReader::new(
+            child
+                .stdout
+                .take()
+                .expect("the output was asked to be a pipe"),
+        );
+        Self {
+            child,
+            input,
+            output,
+        }
     }
 
-    /// Executes `sql` and returns the output: a line for each row, with values separated by `|`, and a line
-    /// such as `UPDATE 1` for each statement.
+    /// Executes `sql` and returns the output: a line for each row, with values separated by `|`,
+    /// and a line such as `UPDATE 1` for each statement.
     ///
     /// # Errors
     ///
@@ -161,11 +183,14 @@ impl PsqlSession {
         self.finish()
     }
 
-    /// Sends `sql` without waiting for the result. Use it for a statement that waits for another session.
+    /// Sends `sql` without waiting for the result. Use it for a statement that waits for another
+    /// session.
     pub fn begin(&mut self, sql: &str) {
         self.send("\\set LAST_ERROR_SQLSTATE 00000");
         self.send(sql);
-        self.send(&format!("\\echo {END} :LAST_ERROR_SQLSTATE :LAST_ERROR_MESSAGE"));
+        self.send(&format!(
+            "\\echo {END} :LAST_ERROR_SQLSTATE :LAST_ERROR_MESSAGE"
+        ));
     }
 
     /// Waits for the result of [`begin`](PsqlSession::begin).
@@ -177,18 +202,28 @@ impl PsqlSession {
         let mut printed = String::new();
         loop {
             let start = printed.len();
-            let read = self.output.read_line(&mut printed).expect("psql writes text");
+            let read = self
+                .output
+                .read_line(&mut printed)
+                .expect("psql writes text");
             assert_ne!(read, 0, "psql ended: {:?}", self.child.try_wait());
             if let Some(state) = printed[start..].strip_prefix(END) {
                 let state = state.trim().to_owned();
                 printed.truncate(start);
-                return if state.starts_with("00000") { Ok(printed) } else { Err(state) };
+                return if state.starts_with("00000") {
+                    Ok(printed)
+                } else {
+                    Err(state)
+                };
             }
         }
     }
 
     fn send(&mut self, line: &str) {
-        let input = self.input.as_mut().expect("open until the session is dropped");
+        let input = self
+            .input
+            .as_mut()
+            .expect("open until the session is dropped");
         writeln!(input, "{line}").unwrap_or_else(|error| panic!("psql does not read: {error}"));
     }
 }
@@ -210,26 +245,46 @@ fn program(name: &str) -> Command {
     }
     // `setpriv` becomes the program, so the pid stays the same.
     let mut command = Command::new("setpriv");
-    command.args(["--reuid", USER, "--regid", USER, "--clear-groups", "--"]).arg(path);
+    command
+        .args(["--reuid", USER, "--regid", USER, "--clear-groups", "--"])
+        .arg(path);
     command
 }
 
-/// Finds a program. Debian installs the server's programs outside PATH, in a directory for each version.
-/// So does Homebrew, with all programs.
+/// Finds a program. Debian installs the server's programs outside PATH, in a directory for each
+/// version. So does Homebrew, with all programs.
 fn installed(name: &str) -> PathBuf {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let newest = versions.max_by_key(|version| version.file_name().to_string_lossy().parse::<u32>().ok());
-    let debian = newest.map(|version| version.path().join("bin").join(name)).filter(|path| path.exists());
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let newest =
+        versions.max_by_key(|version| version.file_name().to_string_lossy().parse::<u32>().ok());
+    let debian = newest
+        .map(|version| version.path().join("bin").join(name))
+        .filter(|path| path.exists());
     let on_path = || {
         let directories = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&directories).map(|directory| directory.join(name)).find(|path| path.exists())
+        std::env::split_paths(&directories)
+            .map(|directory| directory.join(name))
+            .find(|path| path.exists())
     };
     let homebrew = || {
-        let formulas =
-            ["/opt/homebrew/opt", "/usr/local/opt"].into_iter().flat_map(fs::read_dir).flatten().flatten();
-        let versions =
-            formulas.filter(|formula| formula.file_name().to_string_lossy().starts_with("postgresql"));
-        versions.map(|version| version.path().join("bin").join(name)).filter(|path| path.exists()).max()
+        let formulas = ["/opt/homebrew/opt", "/usr/local/opt"]
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten();
+        let versions = formulas.filter(|formula| {
+            formula
+                .file_name()
+                .to_string_lossy()
+                .starts_with("postgresql")
+        });
+        versions
+            .map(|version| version.path().join("bin").join(name))
+            .filter(|path| path.exists())
+            .max()
     };
     let found = debian.or_else(homebrew).or_else(on_path);
     found.unwrap_or_else(|| panic!("{}", missing(name, &ErrorKind::NotFound.into())))
@@ -237,15 +292,25 @@ fn installed(name: &str) -> PathBuf {
 
 fn run(command: &mut Command) -> Output {
     let name = command.get_program().display().to_string();
-    let output =
-        command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{}", missing(&name, &error)));
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .unwrap_or_else(|error| panic!("{}", missing(&name, &error)));
     let said = || String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{command:?}: {}\n{}", output.status, said());
+    assert!(
+        output.status.success(),
+        "{command:?}: {}\n{}",
+        output.status,
+        said()
+    );
     output
 }
 
 fn number(output: &Output) -> u32 {
-    String::from_utf8_lossy(&output.stdout).trim().parse().expect("`id` prints a number")
+    String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse()
+        .expect("`id` prints a number")
 }
 
 fn missing(name: &str, error: &std::io::Error) -> String {

@@ -20,12 +20,14 @@ pub(crate) struct ServerProcess {
 }
 
 impl ServerProcess {
-    /// Runs `command` in `directory`, and writes its output there. `package` is the Debian package of the
-    /// program.
+    /// Runs `command` in `directory`, and writes its output there. `package` is the Debian package
+    /// of the program.
     pub(crate) fn spawn(mut command: Command, directory: &ServerDirectory, package: &str) -> Self {
         let output = File::create(directory.output())
             .and_then(|output| Ok((output.try_clone()?, output)))
-            .unwrap_or_else(|error| panic!("cannot create {}: {error}", directory.output().display()));
+            .unwrap_or_else(|error| {
+                panic!("cannot create {}: {error}", directory.output().display())
+            });
         let child = command
             .current_dir(directory.path())
             .stdin(Stdio::null())
@@ -50,18 +52,25 @@ impl ServerProcess {
 
     /// The exit status, if the process has ended.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().unwrap_or_else(|error| panic!("cannot wait for {}: {error}", self.id()))
+        self.child
+            .try_wait()
+            .unwrap_or_else(|error| panic!("cannot wait for {}: {error}", self.id()))
     }
 
-    /// Stops the process, and returns when it has stopped: the kernel delivers signals with a delay.
+    /// Stops the process, and returns when it has stopped: the kernel delivers signals with a
+    /// delay.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
-        wait_until("the server is stopped by SIGSTOP", SIGNAL_DEADLINE, || self.is_paused());
+        wait_until("the server is stopped by SIGSTOP", SIGNAL_DEADLINE, || {
+            self.is_paused()
+        });
     }
 
     pub(crate) fn resume(&self) {
         self.signal(Signal::CONT);
-        wait_until("the server goes on after SIGCONT", SIGNAL_DEADLINE, || !self.is_paused());
+        wait_until("the server goes on after SIGCONT", SIGNAL_DEADLINE, || {
+            !self.is_paused()
+        });
     }
 
     /// Asks the process to end with `signal`, and waits for it. Returns false at the deadline.
@@ -79,8 +88,8 @@ impl ServerProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        // The pid is still valid, because only `&mut self` methods reap the child, and their callers then
-        // drop it.
+        // The pid is still valid, because only `&mut self` methods reap the child, and their
+        // callers then drop it.
         kill_process(Pid::from_child(&self.child), signal)
             .unwrap_or_else(|error| panic!("cannot send {signal:?} to {}: {error}", self.id()));
     }
@@ -92,10 +101,11 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // Both calls succeed for a child that is already reaped. SIGKILL also ends a stopped process.
+        // Both calls succeed for a child that is already reaped. SIGKILL also ends a stopped
+        // process.
         let _ = self.child.kill();
-        // Sent before `wait`, because another process may get the pid afterwards, and the watchdog must not
-        // kill that one.
+        // Sent before `wait`, because another process may get the pid afterwards, and the watchdog
+        // must not kill that one.
         notify(&Notice::ProcessEnded(self.id()));
         let _ = self.child.wait();
     }

@@ -1,4 +1,5 @@
-//! Real programs other than Redis. They must be on the `PATH`; `scripts/real-servers` installs them.
+//! Real programs other than Redis. They must be on the `PATH`; `scripts/real-servers` installs
+//! them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -34,8 +35,15 @@ impl Kvrocks {
     /// If `kvrocks` is missing, ends or does not answer.
     pub fn start() -> Self {
         let port = ReservedPort::any();
-        let settings = format!("bind 127.0.0.1\nport {}\ndir .\nlog-dir stdout\nworkers 2\n", port.number());
-        Self(Program::start(Command::new(find("kvrocks")), &settings, port))
+        let settings = format!(
+            "bind 127.0.0.1\nport {}\ndir .\nlog-dir stdout\nworkers 2\n",
+            port.number()
+        );
+        Self(Program::start(
+            Command::new(find("kvrocks")),
+            &settings,
+            port,
+        ))
     }
 
     /// `redis://127.0.0.1:PORT`.
@@ -44,8 +52,8 @@ impl Kvrocks {
     }
 }
 
-/// A twemproxy before two Redis servers, over which it spreads keys by their hash tags. Dropping it ends all
-/// three.
+/// A twemproxy before two Redis servers, over which it spreads keys by their hash tags. Dropping it
+/// ends all three.
 #[derive(Debug)]
 pub struct Twemproxy {
     program: Program,
@@ -62,15 +70,24 @@ impl Twemproxy {
     pub fn start() -> Self {
         let mut command = Command::new(find("nutcracker"));
         let (port, statistics, shards) = (ReservedPort::any(), ReservedPort::any(), servers(2));
-        command.args(["--stats-addr=127.0.0.1", &format!("--stats-port={}", statistics.number())]);
-        let mut settings =
-            format!("locks:\n  listen: 127.0.0.1:{}\n  redis: true\n  hash_tag: \"{{}}\"\n", port.number());
+        command.args([
+            "--stats-addr=127.0.0.1",
+            &format!("--stats-port={}", statistics.number()),
+        ]);
+        let mut settings = format!(
+            "locks:\n  listen: 127.0.0.1:{}\n  redis: true\n  hash_tag: \"{{}}\"\n",
+            port.number()
+        );
         // Unlike the default, this distribution does not depend on the shards' ports.
         settings.push_str("  hash: murmur\n  distribution: modula\n  servers:\n");
         for (number, shard) in shards.iter().enumerate() {
             settings.push_str(&format!("    - {}:1 shard-{number}\n", shard.address()));
         }
-        Self { program: Program::start(command, &settings, port), _statistics: statistics, shards }
+        Self {
+            program: Program::start(command, &settings, port),
+            _statistics: statistics,
+            shards,
+        }
     }
 
     /// `redis://127.0.0.1:PORT`.
@@ -95,18 +112,34 @@ struct Program {
 
 impl Program {
     fn start(mut command: Command, settings: &str, port: ReservedPort) -> Self {
-        let (directory, name) = (ServerDirectory::create(), command.get_program().display().to_string());
+        let (directory, name) = (
+            ServerDirectory::create(),
+            command.get_program().display().to_string(),
+        );
         let file = directory.configuration();
-        fs::write(&file, settings).unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
+        fs::write(&file, settings)
+            .unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
         command.arg("-c").arg(file);
         let mut process = ServerProcess::spawn(command, &directory, &name);
-        wait_until(&format!("`{name}` answers"), Duration::from_secs(30), || {
-            assert!(process.exit_status().is_none(), "`{name}` has ended:\n{}", directory.log_tail());
-            let reply = Client::connect(("127.0.0.1", port.number()))
-                .and_then(|mut client| client.ask(&["GET", "key"]));
-            reply.is_ok_and(|reply| reply.is_nil())
-        });
-        Self { _process: process, _directory: directory, port }
+        wait_until(
+            &format!("`{name}` answers"),
+            Duration::from_secs(30),
+            || {
+                assert!(
+                    process.exit_status().is_none(),
+                    "`{name}` has ended:\n{}",
+                    directory.log_tail()
+                );
+                let reply = Client::connect(("127.0.0.1", port.number()))
+                    .and_then(|mut client| client.ask(&["GET", "key"]));
+                reply.is_ok_and(|reply| reply.is_nil())
+            },
+        );
+        Self {
+            _process: process,
+            _directory: directory,
+            port,
+        }
     }
 
     fn url(&self) -> String {

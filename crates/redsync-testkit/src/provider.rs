@@ -1,5 +1,5 @@
-//! Imitations of providers, proxies and compatible servers, after their documentation and their users'
-//! reports.
+//! Imitations of providers, proxies and compatible servers, after their documentation and their
+//! users' reports.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,25 +12,27 @@ use crate::front::{Front, Quirk};
 use crate::server::RedisServer;
 use crate::wait::wait_until;
 
-/// Something that answers like a Redis. Services that differ from Redis in the same ways share a variant.
+/// Something that answers like a Redis. Services that differ from Redis in the same ways share a
+/// variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Provider {
     /// A whole Redis, also behind HAProxy or stunnel.
     Redis,
-    /// ElastiCache with nodes, Memorystore, Aiven, DigitalOcean: no CONFIG, `volatile-lru`, and a replica.
+    /// ElastiCache with nodes, Memorystore, Aiven, DigitalOcean: no CONFIG, `volatile-lru`, and a
+    /// replica.
     ElastiCache,
     /// ElastiCache in cluster mode, MemoryDB, Memorystore Cluster: two primaries without CONFIG.
     ElastiCacheCluster,
-    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME, INFO or
-    /// PUBLISH.
+    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME,
+    /// INFO or PUBLISH.
     ElastiCacheServerless,
     /// Azure Cache, for a user without the dangerous commands, of which INFO is one.
     AzureCache,
-    /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their certificate has
-    /// only a name.
+    /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their
+    /// certificate has only a name.
     AzureCluster,
-    /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an absurd
-    /// uptime.
+    /// Redis Cloud, Redis Enterprise, Azure Managed Redis: no INFO in scripts, few fields, and an
+    /// absurd uptime.
     RedisEnterprise,
     /// The same as a cluster of two primaries, without `CLUSTER MYID`.
     RedisEnterpriseCluster,
@@ -40,16 +42,18 @@ pub enum Provider {
     Heroku,
     /// No run id, and messages as plain arrays.
     Kvrocks,
-    /// Two shards behind a proxy without HELLO. INFO comes from a shard, so it looks like one whole Redis.
+    /// Two shards behind a proxy without HELLO. INFO comes from a shard, so it looks like one whole
+    /// Redis.
     Predixy,
-    /// Envoy 1.40 before two shards. INFO has one shard's run id and uptime, and says that it is a cluster.
+    /// Envoy 1.40 before two shards. INFO has one shard's run id and uptime, and says that it is a
+    /// cluster.
     Envoy,
     /// The same with a password. It answers HELLO with NOAUTH.
     EnvoyWithPassword,
     /// Two shards behind a proxy that closes the connection at each command that it lacks.
     Twemproxy,
-    /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores as
-    /// numbers.
+    /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores
+    /// as numbers.
     Dragonfly,
     /// miniredis 2.30: a wrong `SET NX GET`, no INFO, and no commands after SUBSCRIBE.
     Miniredis,
@@ -89,12 +93,18 @@ impl Provider {
         let named = |rules| RedisServer::builder().user(USER, PASSWORD, rules);
         match self {
             Self::ElastiCache => {
-                let evicting = server.config("maxmemory", "100mb").config("maxmemory-policy", "volatile-lru");
+                let evicting = server
+                    .config("maxmemory", "100mb")
+                    .config("maxmemory-policy", "volatile-lru");
                 let mut imitation = Imitation::behind_one_front(vec![evicting.start()], &quirks);
-                imitation.servers.push(evicting.replica_of(&imitation.servers[0]).start());
+                imitation
+                    .servers
+                    .push(evicting.replica_of(&imitation.servers[0]).start());
                 imitation
             }
-            Self::ElastiCacheCluster | Self::RedisEnterpriseCluster => Imitation::cluster(server, &quirks),
+            Self::ElastiCacheCluster | Self::RedisEnterpriseCluster => {
+                Imitation::cluster(server, &quirks)
+            }
             Self::ElastiCacheServerless => {
                 let member = named("~* &* +@all").mode(Mode::Cluster).start_many(1);
                 form_cluster(&member);
@@ -107,8 +117,16 @@ impl Provider {
             Self::AzureCluster => Imitation::cluster_with_tls(server),
             Self::Heroku => {
                 let server = server.password(PASSWORD).tls().start();
-                let url = format!("rediss://:{PASSWORD}@127.0.0.1:{}?tls=insecure", server.tls_port());
-                Imitation { url, fronts: Vec::new(), servers: vec![server], _certificates: None }
+                let url = format!(
+                    "rediss://:{PASSWORD}@127.0.0.1:{}?tls=insecure",
+                    server.tls_port()
+                );
+                Imitation {
+                    url,
+                    fronts: Vec::new(),
+                    servers: vec![server],
+                    _certificates: None,
+                }
             }
             Self::Predixy | Self::Envoy | Self::Twemproxy => {
                 Imitation::behind_one_front(server.start_many(2), &quirks)
@@ -133,11 +151,15 @@ impl Provider {
                 // A panic's message has the name of its thread.
                 let thread = thread::Builder::new().name(format!("{provider:?}"));
                 let running = thread.spawn_scoped(scope, move || test(provider, &provider.start()));
-                running.unwrap_or_else(|error| panic!("cannot start a thread: {error}")).join().is_err()
+                running
+                    .unwrap_or_else(|error| panic!("cannot start a thread: {error}"))
+                    .join()
+                    .is_err()
             };
-            let remaining = || iter::from_fn(|| Self::ALL.get(next.fetch_add(1, Ordering::Relaxed)).copied());
-            let workers =
-                [(); AT_ONCE].map(|()| scope.spawn(move || remaining().filter(fails).collect::<Vec<_>>()));
+            let remaining =
+                || iter::from_fn(|| Self::ALL.get(next.fetch_add(1, Ordering::Relaxed)).copied());
+            let workers = [(); AT_ONCE]
+                .map(|()| scope.spawn(move || remaining().filter(fails).collect::<Vec<_>>()));
             workers
                 .into_iter()
                 .flat_map(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
@@ -149,7 +171,10 @@ impl Provider {
     /// The quirks of the provider's front.
     pub fn quirks(self) -> Vec<Quirk> {
         use Quirk::*;
-        let no_config = Refuses("CONFIG", "ERR unknown command 'CONFIG', with args beginning with: ");
+        let no_config = Refuses(
+            "CONFIG",
+            "ERR unknown command 'CONFIG', with args beginning with: ",
+        );
         match self {
             Self::Redis | Self::AzureCache | Self::AzureCluster | Self::Heroku => Vec::new(),
             Self::ElastiCache | Self::ElastiCacheCluster => vec![no_config],
@@ -173,15 +198,29 @@ impl Provider {
             Self::Kvrocks => vec![InfoWithout("run_id"), MessagesAsArrays],
             Self::Predixy => vec![Refuses("HELLO", "ERR unknown command 'hello'")],
             Self::Envoy => {
-                let lacks =
-                    BEYOND_PROXIES.into_iter().filter(|name| !["INFO", "SCRIPT", "SCAN"].contains(name));
-                let others = [InfoOfServerOnly, InfoShows("redis_mode", "cluster"), WholeTimeInMicros];
-                lacks.map(|name| Refuses(name, "unsupported command")).chain(others).collect()
+                let lacks = BEYOND_PROXIES
+                    .into_iter()
+                    .filter(|name| !["INFO", "SCRIPT", "SCAN"].contains(name));
+                let others = [
+                    InfoOfServerOnly,
+                    InfoShows("redis_mode", "cluster"),
+                    WholeTimeInMicros,
+                ];
+                lacks
+                    .map(|name| Refuses(name, "unsupported command"))
+                    .chain(others)
+                    .collect()
             }
-            Self::EnvoyWithPassword => {
-                [vec![Refuses("HELLO", "NOAUTH Authentication required.")], Self::Envoy.quirks()].concat()
-            }
-            Self::Twemproxy => BEYOND_PROXIES.into_iter().chain(["TIME", "PUBLISH"]).map(ClosesAt).collect(),
+            Self::EnvoyWithPassword => [
+                vec![Refuses("HELLO", "NOAUTH Authentication required.")],
+                Self::Envoy.quirks(),
+            ]
+            .concat(),
+            Self::Twemproxy => BEYOND_PROXIES
+                .into_iter()
+                .chain(["TIME", "PUBLISH"])
+                .map(ClosesAt)
+                .collect(),
             Self::Dragonfly => vec![
                 InfoWithout("run_id"),
                 InfoWithout("aof_enabled"),
@@ -195,7 +234,10 @@ impl Provider {
                 OnlyListensAfterSubscribe,
                 SetNxGetAnswersNil,
             ],
-            Self::Fakeredis => vec![Refuses("INFO", "ERR unknown command 'info'"), OnlyListensAfterSubscribe],
+            Self::Fakeredis => vec![
+                Refuses("INFO", "ERR unknown command 'info'"),
+                OnlyListensAfterSubscribe,
+            ],
             Self::Garnet => vec![LuaOff, InfoAdds("garnet_version:1.0.80")],
         }
     }
@@ -213,15 +255,28 @@ pub struct Imitation {
 impl Imitation {
     fn behind_one_front(shards: Vec<RedisServer>, quirks: &[Quirk]) -> Self {
         let front = Front::before_shards(&shards, quirks);
-        Self { url: front.url(), fronts: vec![front], servers: shards, _certificates: None }
+        Self {
+            url: front.url(),
+            fronts: vec![front],
+            servers: shards,
+            _certificates: None,
+        }
     }
 
     /// Starts two primaries, each of which announces its front as its address.
     fn cluster(member: ServerBuilder, quirks: &[Quirk]) -> Self {
         let servers = member.mode(Mode::Cluster).start_many(2);
-        let fronts: Vec<Front> = servers.iter().map(|server| Front::before(server, quirks)).collect();
+        let fronts: Vec<Front> = servers
+            .iter()
+            .map(|server| Front::before(server, quirks))
+            .collect();
         for (server, front) in servers.iter().zip(&fronts) {
-            server.command(&["CONFIG", "SET", "cluster-announce-port", &front.port().to_string()]);
+            server.command(&[
+                "CONFIG",
+                "SET",
+                "cluster-announce-port",
+                &front.port().to_string(),
+            ]);
         }
         form_cluster(&servers);
         Self {
@@ -239,28 +294,47 @@ impl Imitation {
         let made = made.unwrap_or_else(|error| panic!("cannot make a certificate: {error}"));
         let write = |name, pem: String| {
             let file = directory.path().join(name);
-            fs::write(&file, pem).unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
+            fs::write(&file, pem)
+                .unwrap_or_else(|error| panic!("cannot write {}: {error}", file.display()));
             file.display().to_string()
         };
         let certificate = write("server.pem", made.cert.pem());
         let key = write("server.key", made.signing_key.serialize_pem());
-        let member = member.tls().config("tls-cert-file", &certificate).config("tls-key-file", key);
+        let member = member
+            .tls()
+            .config("tls-cert-file", &certificate)
+            .config("tls-key-file", key);
         let servers = member.mode(Mode::Cluster).start_many(2);
         for server in &servers {
-            server.command(&["CONFIG", "SET", "cluster-announce-port", &server.tls_port().to_string()]);
+            server.command(&[
+                "CONFIG",
+                "SET",
+                "cluster-announce-port",
+                &server.tls_port().to_string(),
+            ]);
         }
         form_cluster(&servers);
-        let url =
-            format!("rediss+cluster://localhost:{}?ca={certificate}&failover=off", servers[0].tls_port());
-        Self { url, fronts: Vec::new(), servers, _certificates: Some(directory) }
+        let url = format!(
+            "rediss+cluster://localhost:{}?ca={certificate}&failover=off",
+            servers[0].tls_port()
+        );
+        Self {
+            url,
+            fronts: Vec::new(),
+            servers,
+            _certificates: Some(directory),
+        }
     }
 
     fn with_user(self) -> Self {
-        Self { url: format!("redis://{USER}:{PASSWORD}@{}", self.fronts[0].address()), ..self }
+        Self {
+            url: format!("redis://{USER}:{PASSWORD}@{}", self.fronts[0].address()),
+            ..self
+        }
     }
 
-    /// The URL to lock with, including the credentials. A cluster's has `?failover=off`, because a new
-    /// cluster would otherwise pause before its first lock.
+    /// The URL to lock with, including the credentials. A cluster's has `?failover=off`, because a
+    /// new cluster would otherwise pause before its first lock.
     pub fn url(&self) -> String {
         self.url.clone()
     }
@@ -278,9 +352,14 @@ impl Imitation {
     /// Returns the number of waiters for the lock `name`, on the server that has most.
     pub fn waiting(&self, name: &str) -> usize {
         // A cluster's other members answer with a redirection.
-        let keepers =
-            self.servers.iter().filter(|server| server.command(&["EXISTS", name]).error().is_none());
-        keepers.map(|server| server.waiting(name)).max().unwrap_or(0)
+        let keepers = self
+            .servers
+            .iter()
+            .filter(|server| server.command(&["EXISTS", name]).error().is_none());
+        keepers
+            .map(|server| server.waiting(name))
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -288,19 +367,29 @@ impl Imitation {
 fn form_cluster(primaries: &[RedisServer]) {
     for (number, primary) in primaries.iter().enumerate() {
         let first_slot = |number| number * 16_384 / primaries.len();
-        let slots: Vec<String> =
-            (first_slot(number)..first_slot(number + 1)).map(|slot| slot.to_string()).collect();
-        let add = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str));
+        let slots: Vec<String> = (first_slot(number)..first_slot(number + 1))
+            .map(|slot| slot.to_string())
+            .collect();
+        let add = ["CLUSTER", "ADDSLOTS"]
+            .into_iter()
+            .chain(slots.iter().map(String::as_str));
         primary.command(&add.collect::<Vec<_>>());
         for other in &primaries[..number] {
             primary.command(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string()]);
         }
     }
-    wait_until("the cluster serves all slots", Duration::from_secs(30), || {
-        primaries
-            .iter()
-            .all(|primary| primary.command(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"))
-    });
+    wait_until(
+        "the cluster serves all slots",
+        Duration::from_secs(30),
+        || {
+            primaries.iter().all(|primary| {
+                primary
+                    .command(&["CLUSTER", "INFO"])
+                    .text()
+                    .contains("cluster_state:ok")
+            })
+        },
+    );
 }
 
 /// Commands that concern a server or a connection rather than a key.

@@ -40,13 +40,14 @@ use relay::{NewConnections, Relay};
 /// | [`lead_to`](Self::lead_to) | unchanged | forwarded to another server |
 /// | [`hide_commands`](Self::hide_commands) | unchanged | without some commands |
 ///
-/// A change is complete when its method returns. The old behaviour applies to all data and connections that
-/// reached the proxy before the call. The new behaviour applies to held data: the proxy delivers, keeps or
-/// drops them. Dropped data are lost, so a connection that lost some is seldom usable afterwards.
+/// A change is complete when its method returns. The old behaviour applies to all data and
+/// connections that reached the proxy before the call. The new behaviour applies to held data: the
+/// proxy delivers, keeps or drops them. Dropped data are lost, so a connection that lost some is
+/// seldom usable afterwards.
 ///
-/// The proxy forwards the end or the reset of a connection after all earlier data. If it holds or drops these
-/// data, it also holds the end until the behaviour changes. If it cannot connect to the server, it resets the
-/// client.
+/// The proxy forwards the end or the reset of a connection after all earlier data. If it holds or
+/// drops these data, it also holds the end until the behaviour changes. If it cannot connect to the
+/// server, it resets the client.
 ///
 /// The amount of held data is unlimited. The proxy cannot delay the connect itself.
 ///
@@ -88,7 +89,8 @@ impl Proxy {
         Self::start(server.address(), server.userinfo())
     }
 
-    /// Starts a proxy before any TCP listener: `"localhost:6379"`, or `("127.0.0.1", server.tls_port())`.
+    /// Starts a proxy before any TCP listener: `"localhost:6379"`, or
+    /// `("127.0.0.1", server.tls_port())`.
     ///
     /// # Panics
     ///
@@ -98,8 +100,8 @@ impl Proxy {
         Self::start(upstream, String::new())
     }
 
-    /// `redis://127.0.0.1:PORT`, with `:PASSWORD@` if the proxy is [before](Self::before) a server with a
-    /// password.
+    /// `redis://127.0.0.1:PORT`, with `:PASSWORD@` if the proxy is [before](Self::before) a server
+    /// with a password.
     pub fn url(&self) -> String {
         format!("redis://{}{}", self.userinfo, self.address())
     }
@@ -119,8 +121,8 @@ impl Proxy {
         self.set_mode(Mode::Pass);
     }
 
-    /// Adds `latency` to every round trip. Delays only requests, not replies or published messages. Any
-    /// number of requests can be in flight.
+    /// Adds `latency` to every round trip. Delays only requests, not replies or published messages.
+    /// Any number of requests can be in flight.
     pub fn delay(&self, latency: Duration) {
         self.set_mode(Mode::Delay(latency));
     }
@@ -145,8 +147,9 @@ impl Proxy {
         self.set_mode(Mode::DropReplies);
     }
 
-    /// Makes existing connections half-open: drops data in both directions, and neither side sees the other's
-    /// end. New connections work, as after a firewall that lost its state, or after a failover.
+    /// Makes existing connections half-open: drops data in both directions, and neither side sees
+    /// the other's end. New connections work, as after a firewall that lost its state, or after a
+    /// failover.
     pub fn half_open(&self) {
         self.change(|relay| {
             relay.set_existing(Mode::DropBoth);
@@ -169,17 +172,17 @@ impl Proxy {
         self.change(|relay| relay.set_new(NewConnections::Reset));
     }
 
-    /// Resets a connection on both sides when the client sends data. The server does not get the data. Idle
-    /// connections stay open.
+    /// Resets a connection on both sides when the client sends data. The server does not get the
+    /// data. Idle connections stay open.
     pub fn reset_on_request(&self) {
         self.set_mode(Mode::ResetOnRequest);
     }
 
     /// Forwards the end of a connection with the delay `late`. Forwards data without a delay.
     ///
-    /// Until then, a connection to a dead server looks open to its client, and requests on it are lost.
-    /// Afterwards, the client reads an end of file (a half-close). It can still write until it closes the
-    /// connection.
+    /// Until then, a connection to a dead server looks open to its client, and requests on it are
+    /// lost. Afterwards, the client reads an end of file (a half-close). It can still write until
+    /// it closes the connection.
     pub fn slow_close(&self, late: Duration) {
         self.set_mode(Mode::SlowClose(late));
     }
@@ -189,8 +192,8 @@ impl Proxy {
         self.change(Relay::shut);
     }
 
-    /// Forwards new connections to `server`, and leaves existing ones alone, like a stable address after a
-    /// failover. Does not change the behaviour otherwise.
+    /// Forwards new connections to `server`, and leaves existing ones alone, like a stable address
+    /// after a failover. Does not change the behaviour otherwise.
     ///
     /// # Panics
     ///
@@ -200,12 +203,12 @@ impl Proxy {
         self.change(|relay| relay.set_upstream(upstream));
     }
 
-    /// Answers these commands with `ERR unknown command` on new connections, also before a login. Does not
-    /// change the behaviour otherwise. An empty list hides nothing.
+    /// Answers these commands with `ERR unknown command` on new connections, also before a login.
+    /// Does not change the behaviour otherwise. An empty list hides nothing.
     ///
-    /// Without `HELLO`, the proxy speaks only RESP2, like an old proxy. Without `EVAL`, `EVALSHA` and
-    /// `SCRIPT`, it is a server without Lua. Such a connection forwards only commands that are arrays, as all
-    /// client libraries send them.
+    /// Without `HELLO`, the proxy speaks only RESP2, like an old proxy. Without `EVAL`, `EVALSHA`
+    /// and `SCRIPT`, it is a server without Lua. Such a connection forwards only commands that are
+    /// arrays, as all client libraries send them.
     pub fn hide_commands(&self, names: &[&str]) {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         self.change(|relay| relay.set_hidden(names));
@@ -218,8 +221,9 @@ impl Proxy {
         relay.accepted()
     }
 
-    /// The number of connections that clients hold open. A connection stops counting when its client closes
-    /// it, even if the server does not know yet. It counts if only the server has closed it.
+    /// The number of connections that clients hold open. A connection stops counting when its
+    /// client closes it, even if the server does not know yet. It counts if only the server has
+    /// closed it.
     pub fn open_connections(&self) -> usize {
         let mut relay = self.relay();
         relay.pump();
@@ -240,7 +244,13 @@ impl Proxy {
                 move || run(&relay, &poller)
             })
             .unwrap_or_else(|error| panic!("cannot start the proxy's thread: {error}"));
-        Self { port: number, userinfo, relay, poller, thread: Some(thread) }
+        Self {
+            port: number,
+            userinfo,
+            relay,
+            poller,
+            thread: Some(thread),
+        }
     }
 
     /// Sets the mode of existing and new connections.
@@ -280,7 +290,10 @@ impl Drop for Proxy {
 
 #[track_caller]
 fn resolved(upstream: impl ToSocketAddrs) -> SocketAddr {
-    match upstream.to_socket_addrs().map(|mut addresses| addresses.next()) {
+    match upstream
+        .to_socket_addrs()
+        .map(|mut addresses| addresses.next())
+    {
         Ok(Some(address)) => address,
         Ok(None) => panic!("the proxy's upstream has no address"),
         Err(error) => panic!("the proxy's upstream has no address: {error}"),

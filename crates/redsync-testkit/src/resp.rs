@@ -1,4 +1,5 @@
-//! The part of RESP2 that the control channel needs, and whole frames of RESP2 and RESP3 for a front.
+//! The part of RESP2 that the control channel needs, and whole frames of RESP2 and RESP3 for a
+//! front.
 
 use std::fmt;
 use std::io::{self, BufRead, Read};
@@ -86,12 +87,14 @@ impl Reply {
             ":" => Ok(Self::Int(number()?)),
             "$" | "*" => match (kind, usize::try_from(number()?)) {
                 (_, Err(_)) => Ok(Self::Nil), // A length of -1.
-                ("$", Ok(length)) => {
-                    Ok(Self::Text(String::from_utf8_lossy(&read_bytes(input, length)?).into_owned()))
-                }
-                (_, Ok(length)) => {
-                    Ok(Self::Array((0..length).map(|_| Self::read(input)).collect::<Result<_, _>>()?))
-                }
+                ("$", Ok(length)) => Ok(Self::Text(
+                    String::from_utf8_lossy(&read_bytes(input, length)?).into_owned(),
+                )),
+                (_, Ok(length)) => Ok(Self::Array(
+                    (0..length)
+                        .map(|_| Self::read(input))
+                        .collect::<Result<_, _>>()?,
+                )),
             },
             _ => Err(malformed(&line)),
         }
@@ -133,17 +136,27 @@ impl Frame {
     /// A frame of one line, such as `-ERR no` or `:0`.
     pub(crate) fn line(line: &str) -> Self {
         let text = line.bytes().skip(1).collect();
-        Self { bytes: format!("{line}\r\n").into_bytes(), text, elements: Vec::new() }
+        Self {
+            bytes: format!("{line}\r\n").into_bytes(),
+            text,
+            elements: Vec::new(),
+        }
     }
 
     pub(crate) fn bulk(text: &[u8]) -> Self {
         let bytes = [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat();
-        Self { bytes, text: text.to_vec(), elements: Vec::new() }
+        Self {
+            bytes,
+            text: text.to_vec(),
+            elements: Vec::new(),
+        }
     }
 
     pub(crate) fn array(elements: Vec<Self>) -> Self {
         let mut frame = Self::line(&format!("*{}", elements.len()));
-        frame.bytes.extend(elements.iter().flat_map(|element| &element.bytes));
+        frame
+            .bytes
+            .extend(elements.iter().flat_map(|element| &element.bytes));
         Self { elements, ..frame }
     }
 
@@ -199,7 +212,9 @@ pub(crate) fn read_command(input: &mut impl BufRead) -> io::Result<Vec<Vec<u8>>>
 
 fn read_length(input: &mut impl BufRead, kind: &str) -> io::Result<usize> {
     let line = read_line(input)?;
-    line.strip_prefix(kind).and_then(|length| length.parse().ok()).ok_or_else(|| malformed(&line))
+    line.strip_prefix(kind)
+        .and_then(|length| length.parse().ok())
+        .ok_or_else(|| malformed(&line))
 }
 
 /// Reads the bytes of a bulk string, and the end of its line.
@@ -212,9 +227,15 @@ fn read_bytes(input: &mut impl BufRead, length: usize) -> io::Result<Vec<u8>> {
 
 fn read_line(input: &mut impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
-    input.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut bytes)?;
+    input
+        .by_ref()
+        .take(LONGEST_LINE)
+        .read_until(b'\n', &mut bytes)?;
     if !bytes.ends_with(b"\r\n") {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the server closed the connection",
+        ));
     }
     bytes.truncate(bytes.len() - 2);
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -13,14 +13,18 @@ impl Address {
     /// Returns a part of the secret that `shown` contains.
     pub fn found_in(&self, shown: &str) -> Option<&'static str> {
         let shown = shown.to_lowercase();
-        let ends =
-            self.secret.char_indices().map(|(at, _)| at).filter_map(|at| self.secret.get(at..at + TELLING));
-        ends.into_iter().find(|part| shown.contains(&part.to_lowercase()))
+        let ends = self
+            .secret
+            .char_indices()
+            .map(|(at, _)| at)
+            .filter_map(|at| self.secret.get(at..at + TELLING));
+        ends.into_iter()
+            .find(|part| shown.contains(&part.to_lowercase()))
     }
 }
 
-/// Returns each form with each secret, as it stands and damaged. All hosts are 127.0.0.1, and no server
-/// listens at port 1.
+/// Returns each form with each secret, as it stands and damaged. All hosts are 127.0.0.1, and no
+/// server listens at port 1.
 ///
 /// Some of the addresses are valid. None is left out in which a secret stands where a host belongs.
 pub fn addresses_with_secrets() -> Vec<Address> {
@@ -61,10 +65,11 @@ pub fn addresses_with_secrets() -> Vec<Address> {
         }
     }
     addresses.retain(|Address { secret, text }| {
-        let hosts = text
-            .split("://")
-            .skip(1)
-            .map(|rest| rest.split([',', ' ', '"', '\'', '\n']).next().unwrap_or_default());
+        let hosts = text.split("://").skip(1).map(|rest| {
+            rest.split([',', ' ', '"', '\'', '\n'])
+                .next()
+                .unwrap_or_default()
+        });
         !hosts
             .into_iter()
             .any(|host| !host.contains(['@', ':']) && host.len() > 2 && secret.starts_with(host))
@@ -73,7 +78,12 @@ pub fn addresses_with_secrets() -> Vec<Address> {
 }
 
 /// A word, a word with digits, a key in base64, and a password that needs percent-encoding.
-const SECRETS: [&str; 4] = ["kennwort", "hunter2hunter2", "9gDq+bZ/0hXv8w==", "sw:rd/fi?sh#ta@il"];
+const SECRETS: [&str; 4] = [
+    "kennwort",
+    "hunter2hunter2",
+    "9gDq+bZ/0hXv8w==",
+    "sw:rd/fi?sh#ta@il",
+];
 
 /// This many bytes of a secret are no accident.
 const TELLING: usize = 5;

@@ -8,11 +8,11 @@ use crate::{RedisServer, Reply, wait_until};
 
 /// A primary, its replicas, and three sentinels that promote a replica when the primary fails.
 ///
-/// The sentinels call a primary down when it is silent for half a second. A failover takes one to two
-/// seconds.
+/// The sentinels call a primary down when it is silent for half a second. A failover takes one to
+/// two seconds.
 ///
-/// The servers have numbers from 0, and server 0 is the first primary. They keep their data, ports and
-/// numbers when they restart. Dropping this value ends all processes, also stopped ones.
+/// The servers have numbers from 0, and server 0 is the first primary. They keep their data, ports
+/// and numbers when they restart. Dropping this value ends all processes, also stopped ones.
 ///
 /// ```no_run
 /// use redsync_testkit::Sentinels;
@@ -27,7 +27,8 @@ use crate::{RedisServer, Reply, wait_until};
 /// ```
 #[derive(Debug)]
 pub struct Sentinels {
-    /// Declared first, so that they end first. Otherwise, they would start a failover when the primary ends.
+    /// Declared first, so that they end first. Otherwise, they would start a failover when the
+    /// primary ends.
     sentinels: Vec<RedisServer>,
     servers: Vec<RedisServer>,
 }
@@ -39,26 +40,34 @@ impl Sentinels {
         Self::builder().start()
     }
 
-    /// Returns a builder for other numbers of replicas, and for a primary that refuses writes without them.
+    /// Returns a builder for other numbers of replicas, and for a primary that refuses writes
+    /// without them.
     pub fn builder() -> SentinelsBuilder {
-        // Without `fsync`, a killed server loses nothing, because the kernel has its data. An `fsync` can
-        // take so long that the sentinels call the server down.
-        let server = RedisServer::builder().persistent().config("appendfsync", "no");
-        SentinelsBuilder { replicas: 2, server }
+        // Without `fsync`, a killed server loses nothing, because the kernel has its data. An
+        // `fsync` can take so long that the sentinels call the server down.
+        let server = RedisServer::builder()
+            .persistent()
+            .config("appendfsync", "no");
+        SentinelsBuilder {
+            replicas: 2,
+            server,
+        }
     }
 
-    /// `redis+sentinel://127.0.0.1:PORT,127.0.0.1:PORT,127.0.0.1:PORT/NAME`, with the ports of the sentinels.
-    /// They watch only `mymaster`, and know no primary of another name.
+    /// `redis+sentinel://127.0.0.1:PORT,127.0.0.1:PORT,127.0.0.1:PORT/NAME`, with the ports of the
+    /// sentinels. They watch only `mymaster`, and know no primary of another name.
     pub fn url(&self, name: &str) -> String {
         let addresses: Vec<String> = self.sentinels.iter().map(RedisServer::address).collect();
         format!("redis+sentinel://{}/{name}", addresses.join(","))
     }
 
-    /// The number of the server that the sentinels call the primary, even if it is down. Waits until they
-    /// agree.
+    /// The number of the server that the sentinels call the primary, even if it is down. Waits
+    /// until they agree.
     #[track_caller]
     pub fn primary(&self) -> usize {
-        wait_for_agreement("the sentinels name the same primary", DEADLINE, || self.named_primaries())
+        wait_for_agreement("the sentinels name the same primary", DEADLINE, || {
+            self.named_primaries()
+        })
     }
 
     /// A server by its number.
@@ -87,8 +96,8 @@ impl Sentinels {
         primary
     }
 
-    /// Continues a stopped server (SIGCONT). A former primary still takes writes, until the sentinels make it
-    /// a replica after about two seconds.
+    /// Continues a stopped server (SIGCONT). A former primary still takes writes, until the
+    /// sentinels make it a replica after about two seconds.
     #[track_caller]
     pub fn resume(&self, number: usize) {
         self.servers[number].resume();
@@ -100,17 +109,21 @@ impl Sentinels {
         self.servers[number].restart();
     }
 
-    /// Makes the sentinels replace a healthy primary (`SENTINEL FAILOVER`). Returns the number of the old one
-    /// when a replica is promoted. The old one still takes writes, for about two seconds.
+    /// Makes the sentinels replace a healthy primary (`SENTINEL FAILOVER`). Returns the number of
+    /// the old one when a replica is promoted. The old one still takes writes, for about two
+    /// seconds.
     #[track_caller]
     pub fn failover(&self) -> usize {
         let old = self.primary();
         wait_until("a sentinel promotes a replica", DEADLINE, || {
-            let sentinel = self.awake_sentinels().next().unwrap_or_else(|| panic!("all sentinels are down"));
+            let sentinel = self
+                .awake_sentinels()
+                .next()
+                .unwrap_or_else(|| panic!("all sentinels are down"));
             let is_pending = self.named_by(sentinel) == Some(old);
             if is_pending {
-                // Repeats this, because a sentinel gives up if its last news of the replicas is too old. It
-                // refuses while a failover is going on.
+                // Repeats this, because a sentinel gives up if its last news of the replicas is too
+                // old. It refuses while a failover is going on.
                 sentinel.command(&["SENTINEL", "FAILOVER", NAME]);
             }
             !is_pending
@@ -125,29 +138,39 @@ impl Sentinels {
     /// If this takes longer than 30 s.
     #[track_caller]
     pub fn await_new_primary(&self, old: usize) -> usize {
-        wait_until("the sentinels promote a replica", DEADLINE, || !self.named_primaries().contains(&old));
+        wait_until("the sentinels promote a replica", DEADLINE, || {
+            !self.named_primaries().contains(&old)
+        });
         self.primary()
     }
 
-    /// Waits until all other servers are replicas in sync with the primary, and all sentinels know it. The
-    /// next failover then starts without a delay.
+    /// Waits until all other servers are replicas in sync with the primary, and all sentinels know
+    /// it. The next failover then starts without a delay.
     ///
     /// # Panics
     ///
     /// If a server is down, or this takes longer than 30 s.
     #[track_caller]
     pub fn await_replicas(&self) {
-        wait_until("all other servers are replicas in sync, and the sentinels know it", DEADLINE, || {
-            let primary = &self.servers[self.primary()];
-            let in_sync = format!("master_port:{}\r\nmaster_link_status:up", primary.port());
-            // A sentinel closes all connections of a server whose role it changes.
-            let follows = |server: &RedisServer| {
-                let answer = server.try_command(&["INFO", "replication"]);
-                answer.is_ok_and(|answer| answer.text().contains(&in_sync))
-            };
-            self.servers.iter().all(|server| server.port() == primary.port() || follows(server))
-                && self.awake_sentinels().all(|sentinel| self.are_all_well(sentinel))
-        });
+        wait_until(
+            "all other servers are replicas in sync, and the sentinels know it",
+            DEADLINE,
+            || {
+                let primary = &self.servers[self.primary()];
+                let in_sync = format!("master_port:{}\r\nmaster_link_status:up", primary.port());
+                // A sentinel closes all connections of a server whose role it changes.
+                let follows = |server: &RedisServer| {
+                    let answer = server.try_command(&["INFO", "replication"]);
+                    answer.is_ok_and(|answer| answer.text().contains(&in_sync))
+                };
+                self.servers
+                    .iter()
+                    .all(|server| server.port() == primary.port() || follows(server))
+                    && self
+                        .awake_sentinels()
+                        .all(|sentinel| self.are_all_well(sentinel))
+            },
+        );
     }
 
     /// True if `sentinel` knows all others and all replicas, and no failover is going on.
@@ -158,18 +181,25 @@ impl Sentinels {
         field(&primary, "flags") == Some("master")
             && field(&primary, "num-other-sentinels") == Some("2")
             && replicas.array().len() == self.servers.len() - 1
-            && replicas.array().iter().all(|replica| field(replica, "flags") == Some("slave"))
+            && replicas
+                .array()
+                .iter()
+                .all(|replica| field(replica, "flags") == Some("slave"))
     }
 
     /// The number of the primary, from each sentinel that can answer.
     fn named_primaries(&self) -> Vec<usize> {
-        self.awake_sentinels().filter_map(|sentinel| self.named_by(sentinel)).collect()
+        self.awake_sentinels()
+            .filter_map(|sentinel| self.named_by(sentinel))
+            .collect()
     }
 
     fn named_by(&self, sentinel: &RedisServer) -> Option<usize> {
         let address = sentinel.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]);
         let port = address.array()[1].text();
-        self.servers.iter().position(|server| server.port().to_string() == port)
+        self.servers
+            .iter()
+            .position(|server| server.port().to_string() == port)
     }
 
     fn awake_sentinels(&self) -> impl Iterator<Item = &RedisServer> {
@@ -193,15 +223,26 @@ impl SentinelsBuilder {
 
     /// Makes a primary refuse writes while fewer replicas than this follow it. Default: 0.
     ///
-    /// If this is the number of replicas, a new primary refuses writes until the old one is its replica.
+    /// If this is the number of replicas, a new primary refuses writes until the old one is its
+    /// replica.
     pub fn min_replicas_to_write(self, replicas: usize) -> Self {
-        Self { server: self.server.config("min-replicas-to-write", replicas.to_string()), ..self }
+        Self {
+            server: self
+                .server
+                .config("min-replicas-to-write", replicas.to_string()),
+            ..self
+        }
     }
 
     /// The seconds of silence after which a replica does not count for
     /// [`min_replicas_to_write`](Self::min_replicas_to_write). Default: 10.
     pub fn min_replicas_max_lag(self, seconds: u64) -> Self {
-        Self { server: self.server.config("min-replicas-max-lag", seconds.to_string()), ..self }
+        Self {
+            server: self
+                .server
+                .config("min-replicas-max-lag", seconds.to_string()),
+            ..self
+        }
     }
 
     /// Starts the servers and three sentinels. Returns when a failover is possible.
@@ -210,12 +251,20 @@ impl SentinelsBuilder {
         let mut servers = vec![self.server.start()];
         let sentinel = RedisServer::builder()
             .mode(Mode::Sentinel)
-            .config("sentinel", format!("monitor {NAME} 127.0.0.1 {} 2", servers[0].port()))
+            .config(
+                "sentinel",
+                format!("monitor {NAME} 127.0.0.1 {} 2", servers[0].port()),
+            )
             .config("sentinel", format!("down-after-milliseconds {NAME} 2000"))
-            // A sentinel waits twice this long after a lost election. It must exceed the second between two
-            // `INFO`, from which a sentinel learns that a replica is promoted.
+            // A sentinel waits twice this long after a lost election. It must exceed the second
+            // between two `INFO`, from which a sentinel learns that a replica is promoted.
             .config("sentinel", format!("failover-timeout {NAME} 2000"));
-        servers.extend(self.server.clone().replica_of(&servers[0]).start_many(self.replicas));
+        servers.extend(
+            self.server
+                .clone()
+                .replica_of(&servers[0])
+                .start_many(self.replicas),
+        );
 
         let sentinels = sentinel.start_many(3);
         sentinels.iter().for_each(hurry);
@@ -225,32 +274,41 @@ impl SentinelsBuilder {
     }
 }
 
-/// Makes a sentinel call a server down after half a second. Sentinels before version 7 cannot hurry, and need
-/// two seconds.
+/// Makes a sentinel call a server down after half a second. Sentinels before version 7 cannot
+/// hurry, and need two seconds.
 fn hurry(sentinel: &RedisServer) {
     let periods = [
         ("info-period", "300"),
-        // A sentinel connects to a server at most once in this time. It must be well below the half second,
-        // because a sentinel would otherwise call each new primary down. Five times this must exceed the
-        // second between two `INFO` during a failover, because only a replica with recent news is promoted.
+        // A sentinel connects to a server at most once in this time. It must be well below the half
+        // second, because a sentinel would otherwise call each new primary down. Five times this
+        // must exceed the second between two `INFO` during a failover, because only a replica with
+        // recent news is promoted.
         ("ping-period", "200"),
-        // Four times this must exceed that second too, because the other sentinels would otherwise undo the
-        // promotion.
+        // Four times this must exceed that second too, because the other sentinels would otherwise
+        // undo the promotion.
         ("publish-period", "400"),
         ("ask-period", "100"),
         // After a pause of the whole machine, a sentinel does nothing for this time.
         ("tilt-period", "1000"),
     ];
-    let is_possible =
-        periods.iter().all(|(name, millis)| sentinel.command(&["SENTINEL", "DEBUG", name, millis]) == ok());
+    let is_possible = periods
+        .iter()
+        .all(|(name, millis)| sentinel.command(&["SENTINEL", "DEBUG", name, millis]) == ok());
     if is_possible {
-        assert_eq!(sentinel.command(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "500"]), ok());
+        assert_eq!(
+            sentinel.command(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "500"]),
+            ok()
+        );
     }
 }
 
 /// A field of a sentinel's answer, in which names and values alternate.
 fn field<'a>(answer: &'a Reply, name: &str) -> Option<&'a str> {
-    answer.array().chunks(2).find(|pair| pair[0].text() == name).map(|pair| pair[1].text())
+    answer
+        .array()
+        .chunks(2)
+        .find(|pair| pair[0].text() == name)
+        .map(|pair| pair[1].text())
 }
 
 fn ok() -> Reply {

@@ -25,12 +25,12 @@ pub fn servers(n: usize) -> Vec<RedisServer> {
 
 /// A Redis server process for one test.
 ///
-/// All methods take `&self`, so that threads and tests can share a server. Dropping it kills the process and
-/// removes its files.
+/// All methods take `&self`, so that threads and tests can share a server. Dropping it kills the
+/// process and removes its files.
 #[derive(Debug)]
 pub struct RedisServer {
-    /// `None` while the server is down. Declared first, so that the process ends before its directory is
-    /// removed.
+    /// `None` while the server is down. Declared first, so that the process ends before its
+    /// directory is removed.
     process: Mutex<Option<ServerProcess>>,
     pub(crate) directory: ServerDirectory,
     binary: PathBuf,
@@ -79,16 +79,20 @@ impl RedisServer {
 
     /// True if the server process exists, even if it is paused.
     pub fn is_running(&self) -> bool {
-        self.process().as_mut().is_some_and(|process| process.exit_status().is_none())
+        self.process()
+            .as_mut()
+            .is_some_and(|process| process.exit_status().is_none())
     }
 
     /// True if the process runs and is not paused.
     pub(crate) fn is_awake(&self) -> bool {
-        self.process().as_mut().is_some_and(|process| process.exit_status().is_none() && !process.is_paused())
+        self.process()
+            .as_mut()
+            .is_some_and(|process| process.exit_status().is_none() && !process.is_paused())
     }
 
-    /// Freezes the process (SIGSTOP): connections stay open and the kernel accepts new ones, but the server
-    /// does not answer. Returns when the process has stopped.
+    /// Freezes the process (SIGSTOP): connections stay open and the kernel accepts new ones, but
+    /// the server does not answer. Returns when the process has stopped.
     ///
     /// # Panics
     ///
@@ -98,7 +102,8 @@ impl RedisServer {
         running(&mut self.process()).pause();
     }
 
-    /// Continues a paused server (SIGCONT). It then executes the requests that have arrived meanwhile.
+    /// Continues a paused server (SIGCONT). It then executes the requests that have arrived
+    /// meanwhile.
     ///
     /// # Panics
     ///
@@ -108,8 +113,8 @@ impl RedisServer {
         running(&mut self.process()).resume();
     }
 
-    /// Kills the process like a crash (SIGKILL), even if it is paused. The kernel then refuses connections to
-    /// its port. Does nothing if the server is down.
+    /// Kills the process like a crash (SIGKILL), even if it is paused. The kernel then refuses
+    /// connections to its port. Does nothing if the server is down.
     pub fn kill(&self) {
         *self.process() = None;
     }
@@ -124,14 +129,18 @@ impl RedisServer {
         let Some(mut process) = self.process().take() else {
             return;
         };
-        assert!(process.end_in_order(Signal::TERM), "the server does not shut down:\n{}", self.log_tail());
+        assert!(
+            process.end_in_order(Signal::TERM),
+            "the server does not shut down:\n{}",
+            self.log_tail()
+        );
     }
 
-    /// Starts the server again on the same port and socket, and returns when it answers. Kills a running
-    /// server first.
+    /// Starts the server again on the same port and socket, and returns when it answers. Kills a
+    /// running server first.
     ///
-    /// Only a [persistent](ServerBuilder::persistent) server keeps its data. Does not wait for a replica to
-    /// synchronise, because its primary may be down.
+    /// Only a [persistent](ServerBuilder::persistent) server keeps its data. Does not wait for a
+    /// replica to synchronise, because its primary may be down.
     ///
     /// # Panics
     ///
@@ -144,16 +153,22 @@ impl RedisServer {
             // A replica stores the data of its first synchronisation, and would load it again.
             let _ = fs::remove_file(self.dir().join("dump.rdb"));
         }
-        *process = Some(spawn(&self.binary, &self.directory, self.mode, self.has_driven_clock));
+        *process = Some(spawn(
+            &self.binary,
+            &self.directory,
+            self.mode,
+            self.has_driven_clock,
+        ));
         drop(process);
 
         self.until("answers", || self.answers());
     }
 
-    /// Sets the server's clock to `micros`, in microseconds since 1970. The clock then stands still until the
-    /// next call. `TIME` returns this time, and keys expire by it.
+    /// Sets the server's clock to `micros`, in microseconds since 1970. The clock then stands still
+    /// until the next call. `TIME` returns this time, and keys expire by it.
     ///
-    /// Redis compares whole milliseconds: a key still exists during the millisecond in which its time ends.
+    /// Redis compares whole milliseconds: a key still exists during the millisecond in which its
+    /// time ends.
     ///
     /// # Panics
     ///
@@ -186,15 +201,28 @@ impl RedisServer {
             client_certificates,
         });
         let port = tcp.as_ref().map_or(0, ReservedPort::number);
-        fs::write(directory.configuration(), configuration(builder, &directory, port, tls.as_ref()))
-            .unwrap_or_else(|error| panic!("cannot write {}: {error}", directory.configuration().display()));
+        fs::write(
+            directory.configuration(),
+            configuration(builder, &directory, port, tls.as_ref()),
+        )
+        .unwrap_or_else(|error| {
+            panic!(
+                "cannot write {}: {error}",
+                directory.configuration().display()
+            )
+        });
 
         let (binary, has_driven_clock) = (builder.binary_or_default(), builder.clock.is_some());
         if let Some(micros) = builder.clock {
             clock::write(&directory, micros);
         }
         Self {
-            process: Mutex::new(Some(spawn(&binary, &directory, builder.mode, has_driven_clock))),
+            process: Mutex::new(Some(spawn(
+                &binary,
+                &directory,
+                builder.mode,
+                has_driven_clock,
+            ))),
             directory,
             binary,
             credentials: builder.credentials(),
@@ -238,10 +266,15 @@ impl RedisServer {
         self.directory.socket()
     }
 
-    /// Checks that the server reads the driven clock, because tests of time prove nothing otherwise.
+    /// Checks that the server reads the driven clock, because tests of time prove nothing
+    /// otherwise.
     fn assert_clock(&self, micros: u64) {
         let time = self.command(&["TIME"]);
-        let shown: Vec<u64> = time.array().iter().map(|part| part.text().parse().unwrap_or(0)).collect();
+        let shown: Vec<u64> = time
+            .array()
+            .iter()
+            .map(|part| part.text().parse().unwrap_or(0))
+            .collect();
         assert_eq!(
             shown,
             [micros / 1_000_000, micros % 1_000_000],
@@ -265,7 +298,11 @@ impl RedisServer {
         let began = Instant::now();
         while !condition() {
             let binary = self.binary.display();
-            assert!(self.is_running(), "`{binary}` ended before it {what}:\n{}", self.log_tail());
+            assert!(
+                self.is_running(),
+                "`{binary}` ended before it {what}:\n{}",
+                self.log_tail()
+            );
             assert!(
                 began.elapsed() < START_DEADLINE,
                 "timed out after {START_DEADLINE:?}, waiting until `{binary}` {what}:\n{}",
@@ -277,7 +314,8 @@ impl RedisServer {
 
     /// True if the server executes commands. While it loads its data, it answers with an error.
     fn answers(&self) -> bool {
-        self.try_command(&["PING"]).is_ok_and(|reply| reply == Reply::Status("PONG".to_owned()))
+        self.try_command(&["PING"])
+            .is_ok_and(|reply| reply == Reply::Status("PONG".to_owned()))
     }
 
     fn process(&self) -> MutexGuard<'_, Option<ServerProcess>> {
@@ -287,14 +325,17 @@ impl RedisServer {
 }
 
 impl ServerBuilder {
-    /// Makes the server a read-only replica of `primary`. [`start`](Self::start) waits until the replica is
-    /// in sync.
+    /// Makes the server a read-only replica of `primary`. [`start`](Self::start) waits until the
+    /// replica is in sync.
     ///
     /// # Panics
     ///
     /// If the primary has no TCP port.
     pub fn replica_of(mut self, primary: &RedisServer) -> Self {
-        self.primary = Some(Primary { port: primary.port(), credentials: primary.credentials().cloned() });
+        self.primary = Some(Primary {
+            port: primary.port(),
+            credentials: primary.credentials().cloned(),
+        });
         self
     }
 
@@ -302,8 +343,8 @@ impl ServerBuilder {
     ///
     /// # Panics
     ///
-    /// If the server binary or libfaketime is missing. Also if the server ends or does not answer; the
-    /// message then contains the end of its log.
+    /// If the server binary or libfaketime is missing. Also if the server ends or does not answer;
+    /// the message then contains the end of its log.
     pub fn start(&self) -> RedisServer {
         RedisServer::launch(self).or_elsewhere(self)
     }
@@ -311,17 +352,28 @@ impl ServerBuilder {
     /// True for a member of a cluster. Not every port leaves room for the port of its bus.
     fn has_bus(&self) -> bool {
         self.mode == Mode::Cluster
-            || self.directives.iter().any(|(name, value)| name == "cluster-enabled" && value == "yes")
+            || self
+                .directives
+                .iter()
+                .any(|(name, value)| name == "cluster-enabled" && value == "yes")
     }
 
     /// Starts `n` servers in parallel, in about the time of one.
     pub(crate) fn start_many(&self, n: usize) -> Vec<RedisServer> {
         let launched: Vec<RedisServer> = (0..n).map(|_| RedisServer::launch(self)).collect();
-        launched.into_iter().map(|server| server.or_elsewhere(self)).collect()
+        launched
+            .into_iter()
+            .map(|server| server.or_elsewhere(self))
+            .collect()
     }
 }
 
-fn spawn(binary: &Path, directory: &ServerDirectory, mode: Mode, has_driven_clock: bool) -> ServerProcess {
+fn spawn(
+    binary: &Path,
+    directory: &ServerDirectory,
+    mode: Mode,
+    has_driven_clock: bool,
+) -> ServerProcess {
     let mut command = Command::new(binary);
     command.arg(directory.configuration());
     if mode == Mode::Sentinel {
@@ -335,7 +387,10 @@ fn spawn(binary: &Path, directory: &ServerDirectory, mode: Mode, has_driven_cloc
 
 #[track_caller]
 fn running(process: &mut Option<ServerProcess>) -> &mut ServerProcess {
-    match process.as_mut().map(|process| (process.exit_status(), process)) {
+    match process
+        .as_mut()
+        .map(|process| (process.exit_status(), process))
+    {
         Some((None, process)) => process,
         Some((Some(status), _)) => panic!("the server has ended unexpectedly: {status}"),
         None => panic!("the server is down"),

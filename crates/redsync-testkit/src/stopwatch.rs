@@ -1,11 +1,11 @@
 //! Measures time on a machine that may be busy or stall.
 //!
-//! A test takes the machine's stalls off a time before it compares the time with an upper bound. On an idle
-//! machine nothing is taken off. The larger of two measures counts:
+//! A test takes the machine's stalls off a time before it compares the time with an upper bound. On
+//! an idle machine nothing is taken off. The larger of two measures counts:
 //!
 //! * One thread of the process sleeps in short ticks, and adds up how late it wakes.
-//! * Linux tells for how long the measuring thread has waited for a processor. The ticks miss much of
-//!   that, because the scheduler prefers a thread that mostly sleeps.
+//! * Linux tells for how long the measuring thread has waited for a processor. The ticks miss much
+//!   of that, because the scheduler prefers a thread that mostly sleeps.
 
 use std::fs;
 use std::sync::{LazyLock, Mutex};
@@ -25,7 +25,11 @@ impl Stopwatch {
     /// Starts now.
     pub fn start() -> Self {
         let thread = this_thread().and_then(|thread| Some((thread, waited_by(thread)?)));
-        Self { thread, stalled_before: all_stalls(), began: Instant::now() }
+        Self {
+            thread,
+            stalled_before: all_stalls(),
+            began: Instant::now(),
+        }
     }
 
     /// The real time, for lower bounds.
@@ -40,19 +44,33 @@ impl Stopwatch {
 
     /// For how long the machine has kept a thread from running.
     pub fn stalled(&self) -> Duration {
-        let own = self.thread.and_then(|(thread, before)| Some(waited_by(thread)?.saturating_sub(before)));
-        all_stalls().saturating_sub(self.stalled_before).max(own.unwrap_or_default())
+        let own = self
+            .thread
+            .and_then(|(thread, before)| Some(waited_by(thread)?.saturating_sub(before)));
+        all_stalls()
+            .saturating_sub(self.stalled_before)
+            .max(own.unwrap_or_default())
     }
 }
 
 fn this_thread() -> Option<u32> {
-    fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
+    fs::read_link("/proc/thread-self")
+        .ok()?
+        .file_name()?
+        .to_str()?
+        .parse()
+        .ok()
 }
 
 /// The second field of `schedstat`: the nanoseconds that a thread was runnable without running.
 fn waited_by(thread: u32) -> Option<Duration> {
     let fields = fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?;
-    fields.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    fields
+        .split(' ')
+        .nth(1)?
+        .parse()
+        .ok()
+        .map(Duration::from_nanos)
 }
 
 /// Includes a stall that the ticking thread has not woken from yet.

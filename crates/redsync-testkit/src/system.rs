@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-/// Returns the state letter of a process, such as `T` for stopped and `Z` for a zombie. `None` if there is no
-/// such process.
+/// Returns the state letter of a process, such as `T` for stopped and `Z` for a zombie. `None` if
+/// there is no such process.
 ///
 /// # Panics
 ///
@@ -26,9 +26,17 @@ pub fn process_state(pid: u32) -> Option<char> {
 pub fn resident_bytes(pid: u32) -> usize {
     let kibibytes = if cfg!(target_os = "linux") {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok())
+        status.lines().find_map(|line| {
+            line.strip_prefix("VmRSS:")?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        })
     } else {
-        ps(&["-o", "rss=", "-p", &pid.to_string()]).parse::<usize>().ok()
+        ps(&["-o", "rss=", "-p", &pid.to_string()])
+            .parse::<usize>()
+            .ok()
     };
     kibibytes.unwrap_or_else(|| panic!("there is no process {pid}")) * 1024
 }
@@ -40,17 +48,24 @@ pub fn resident_bytes(pid: u32) -> usize {
 /// If the system is not Linux, and `ps` does not run.
 pub fn children_of(pid: u32) -> Vec<(u32, String)> {
     if cfg!(target_os = "linux") {
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+        let children =
+            fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         let line = |child| fs::read_to_string(format!("/proc/{child}/cmdline")).unwrap_or_default();
         let children = children.split_whitespace().flat_map(str::parse);
-        return children.map(|child| (child, line(child).replace('\0', " "))).collect();
+        return children
+            .map(|child| (child, line(child).replace('\0', " ")))
+            .collect();
     }
     let child = |line: &str| {
         let mut words = line.split_whitespace();
-        let (parent, child): (u32, u32) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let (parent, child): (u32, u32) =
+            (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         (parent == pid).then(|| (child, words.collect::<Vec<_>>().join(" ")))
     };
-    ps(&["-A", "-ww", "-o", "ppid=", "-o", "pid=", "-o", "args="]).lines().filter_map(child).collect()
+    ps(&["-A", "-ww", "-o", "ppid=", "-o", "pid=", "-o", "args="])
+        .lines()
+        .filter_map(child)
+        .collect()
 }
 
 /// Returns the command that installs Debian's `package`, or its counterpart in Homebrew on macOS.

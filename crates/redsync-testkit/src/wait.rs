@@ -9,12 +9,13 @@ use crate::stopwatch::Stopwatch;
 ///
 /// # Panics
 ///
-/// If the condition is still false at the `deadline`, not counting stalls. The message contains `what`, so
-/// phrase it as the event: `wait_until("the lease expires", …)`.
+/// If the condition is still false at the `deadline`, not counting stalls. The message contains
+/// `what`, so phrase it as the event: `wait_until("the lease expires", …)`.
 #[track_caller]
 pub fn wait_until(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
     let began = Stopwatch::start();
-    // Reads the clock before the condition, so that a slow machine gets one check after the deadline.
+    // Reads the clock before the condition, so that a slow machine gets one check after the
+    // deadline.
     loop {
         let late = began.net() >= deadline;
         if condition() {
@@ -35,7 +36,9 @@ pub(crate) fn wait_for_agreement<T: PartialEq>(
     let mut agreed = None;
     wait_until(what, deadline, || {
         let mut answers = answers().into_iter();
-        agreed = answers.next().filter(|first| answers.all(|other| other == *first));
+        agreed = answers
+            .next()
+            .filter(|first| answers.all(|other| other == *first));
         agreed.is_some()
     });
     agreed.unwrap_or_else(|| unreachable!("`wait_until` returned"))

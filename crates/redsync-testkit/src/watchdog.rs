@@ -1,8 +1,8 @@
 //! Cleans up after a killed test process, which cannot run `Drop`.
 //!
-//! Each test process starts one `sh`, which reads from a pipe. When the test process ends, the kernel closes
-//! the pipe. The watchdog then kills the remaining servers and removes their directories. `watchdog.sh` is
-//! its script.
+//! Each test process starts one `sh`, which reads from a pipe. When the test process ends, the
+//! kernel closes the pipe. The watchdog then kills the remaining servers and removes their
+//! directories. `watchdog.sh` is its script.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -35,22 +35,36 @@ pub(crate) fn notify(notice: &Notice<'_>) {
     };
     let pipe = PIPE.get_or_init(|| Mutex::new(start()));
     // Ignores errors: the watchdog may have been killed, and `Drop` still works.
-    let _ = pipe.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
+    let _ = pipe
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .write_all(line.as_bytes());
 }
 
-#[expect(clippy::zombie_processes, reason = "it outlives this process on purpose; init reaps it")]
+#[expect(
+    clippy::zombie_processes,
+    reason = "it outlives this process on purpose; init reaps it"
+)]
 fn start() -> ChildStdin {
     let mut watchdog = Command::new("sh")
-        .args(["-c", include_str!("watchdog.sh"), "redsync-testkit-watchdog"])
+        .args([
+            "-c",
+            include_str!("watchdog.sh"),
+            "redsync-testkit-watchdog",
+        ])
         .arg(place::prefix())
         .current_dir("/")
         .stdin(Stdio::piped())
         // The watchdog must not keep the output open, because a test runner waits for its end.
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // A separate process group, so that a runner that kills the tests' group does not kill the watchdog.
+        // A separate process group, so that a runner that kills the tests' group does not kill the
+        // watchdog.
         .process_group(0)
         .spawn()
         .unwrap_or_else(|error| panic!("cannot start the watchdog, `sh`: {error}"));
-    watchdog.stdin.take().expect("the watchdog's stdin was asked to be a pipe")
+    watchdog
+        .stdin
+        .take()
+        .expect("the watchdog's stdin was asked to be a pipe")
 }

@@ -21,7 +21,10 @@ fn is_alive(pid: u32) -> bool {
 /// True if shared memory of the process still exists.
 fn has_shared_memory(pid: u32) -> bool {
     let segments = fs::read_to_string("/proc/sysvipc/shm").unwrap();
-    let makers = segments.lines().skip(1).filter_map(|line| line.split_whitespace().nth(4));
+    let makers = segments
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split_whitespace().nth(4));
     makers.into_iter().any(|maker| maker == pid.to_string())
 }
 
@@ -31,7 +34,10 @@ fn a_dropped_postgres_leaves_nothing_behind() {
     let server = PostgresServer::start();
     let mut session = server.session();
     assert_eq!(session.run("SELECT 1 + 1;").unwrap(), "2\n");
-    assert_eq!(session.run("SELECT 1 / 0; SELECT 3;").unwrap_err(), "22012 division by zero");
+    assert_eq!(
+        session.run("SELECT 1 / 0; SELECT 3;").unwrap_err(),
+        "22012 division by zero"
+    );
     let (pid, directory) = (server.pid(), server.dir().to_owned());
     assert!(is_alive(pid) && directory.exists() && has_shared_memory(pid));
     drop(server);
@@ -54,7 +60,9 @@ fn a_panic_leaves_nothing_behind() {
     let thread = thread::spawn(move || {
         let server = RedisServer::start();
         server.pause();
-        sender.send((server.pid(), server.dir().to_owned())).unwrap();
+        sender
+            .send((server.pid(), server.dir().to_owned()))
+            .unwrap();
         panic!("on purpose");
     });
     assert!(thread.join().is_err());
@@ -70,7 +78,11 @@ fn a_killed_test_process_leaves_nothing_behind() {
     }
 
     let mut victim = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "a_killed_test_process_leaves_nothing_behind", "--nocapture"])
+        .args([
+            "--exact",
+            "a_killed_test_process_leaves_nothing_behind",
+            "--nocapture",
+        ])
         .env(VICTIM_VARIABLE, "1")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -81,8 +93,16 @@ fn a_killed_test_process_leaves_nothing_behind() {
     let survivors: Vec<(u32, String)> = std::iter::from_fn(|| {
         loop {
             line.clear();
-            assert_ne!(output.read_line(&mut line).unwrap(), 0, "the victim ended early");
-            match line.trim_end().rsplit_once("server: ").map(|(_, server)| server.split_once(' ').unwrap()) {
+            assert_ne!(
+                output.read_line(&mut line).unwrap(),
+                0,
+                "the victim ended early"
+            );
+            match line
+                .trim_end()
+                .rsplit_once("server: ")
+                .map(|(_, server)| server.split_once(' ').unwrap())
+            {
                 Some((pid, directory)) => break Some((pid.parse().unwrap(), directory.to_owned())),
                 None if line.contains("ready to die") => break None,
                 None => {}
@@ -98,15 +118,19 @@ fn a_killed_test_process_leaves_nothing_behind() {
 
     for (pid, directory) in survivors {
         wait_until("the server is gone", DEADLINE, || !is_alive(pid));
-        wait_until("its directory is gone", DEADLINE, || !Path::new(&directory).exists());
+        wait_until("its directory is gone", DEADLINE, || {
+            !Path::new(&directory).exists()
+        });
         assert!(!has_shared_memory(pid));
     }
-    // The servers and the watchdog must not keep the output open, because a test runner waits for its end.
+    // The servers and the watchdog must not keep the output open, because a test runner waits for
+    // its end.
     let mut rest = Vec::new();
     std::io::Read::read_to_end(&mut output, &mut rest).unwrap();
 }
 
-/// Starts a PostgreSQL and four Redis servers: one killed, one running, one paused, and one already dropped.
+/// Starts a PostgreSQL and four Redis servers: one killed, one running, one paused, and one already
+/// dropped.
 fn be_the_victim() -> ! {
     let postgres = PostgresServer::start();
     println!("server: {} {}", postgres.pid(), postgres.dir().display());

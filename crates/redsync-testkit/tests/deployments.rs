@@ -25,7 +25,10 @@ fn sentinels_replace_a_killed_primary_which_comes_back_with_its_data() {
     sentinels.restart(old);
     assert_eq!(sentinels.server(old).get("key").as_deref(), Some("value"));
     sentinels.await_replicas();
-    assert_eq!(sentinels.server(old).get("key").as_deref(), Some("new value"));
+    assert_eq!(
+        sentinels.server(old).get("key").as_deref(),
+        Some("new value")
+    );
 }
 
 #[test]
@@ -53,18 +56,30 @@ fn a_slot_moves_key_by_key() {
     let old = cluster.owner(slot);
     let new = (old + 1) % 3;
     let ask = |number: usize, command: &[&str]| cluster.server(number).command(command).to_string();
-    assert_eq!(ask(old, &["MSET", "{orders}:1", "one", "{orders}:2", "two"]), "OK");
+    assert_eq!(
+        ask(old, &["MSET", "{orders}:1", "one", "{orders}:2", "two"]),
+        "OK"
+    );
 
     let slot_move = cluster.begin_move(slot, new);
     slot_move.move_key("{orders}:1");
     let port_of_new = cluster.server(new).port();
-    assert_eq!(ask(old, &["GET", "{orders}:1"]), format!("(error) ASK {slot} 127.0.0.1:{port_of_new}"));
+    assert_eq!(
+        ask(old, &["GET", "{orders}:1"]),
+        format!("(error) ASK {slot} 127.0.0.1:{port_of_new}")
+    );
     assert_eq!(ask(old, &["GET", "{orders}:2"]), r#""two""#);
 
     slot_move.finish();
     assert_eq!(cluster.owner(slot), new);
-    assert_eq!(ask(old, &["GET", "{orders}:1"]), format!("(error) MOVED {slot} 127.0.0.1:{port_of_new}"));
-    assert_eq!(ask(new, &["MGET", "{orders}:1", "{orders}:2"]), r#"["one", "two"]"#);
+    assert_eq!(
+        ask(old, &["GET", "{orders}:1"]),
+        format!("(error) MOVED {slot} 127.0.0.1:{port_of_new}")
+    );
+    assert_eq!(
+        ask(new, &["MGET", "{orders}:1", "{orders}:2"]),
+        r#"["one", "two"]"#
+    );
 }
 
 #[test]
@@ -74,7 +89,9 @@ fn a_cluster_replaces_a_killed_primary() {
     let old = cluster.owner(slot);
     cluster.server(old).set("key", "value", None);
     let replica = cluster.server((old + 3) % 6);
-    wait_until("the replica has the key", DEADLINE, || replica.command(&["DBSIZE"]).int() == 1);
+    wait_until("the replica has the key", DEADLINE, || {
+        replica.command(&["DBSIZE"]).int() == 1
+    });
 
     cluster.kill_primary(old);
     let new = cluster.await_failover(old);
@@ -83,6 +100,9 @@ fn a_cluster_replaces_a_killed_primary() {
 
     cluster.server(old).restart();
     wait_until("the old primary is a replica", DEADLINE, || {
-        cluster.server(old).info("replication").contains("master_link_status:up")
+        cluster
+            .server(old)
+            .info("replication")
+            .contains("master_link_status:up")
     });
 }

@@ -1,4 +1,5 @@
-//! Each quirk of a front does what it says. Otherwise the tests on imitated providers would prove nothing.
+//! Each quirk of a front does what it says. Otherwise the tests on imitated providers would prove
+//! nothing.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -30,26 +31,91 @@ fn each_quirk_changes_its_reply() {
     let before: [&[&str]; 2] = [&["ZADD", "scores", "7", "ann"], &["SET", "taken", "ann"]];
     // The quirk, a command, a part of its reply, and a text that the reply lacks.
     for (quirk, command, has, lacks) in [
-        (Refuses("CLUSTER MYID", "ERR no"), vec!["cluster", "myid"], "(error) ERR no", "disabled"),
-        (Refuses("CLUSTER MYID", "ERR no"), vec!["CLUSTER", "INFO"], "disabled", "ERR no"),
+        (
+            Refuses("CLUSTER MYID", "ERR no"),
+            vec!["cluster", "myid"],
+            "(error) ERR no",
+            "disabled",
+        ),
+        (
+            Refuses("CLUSTER MYID", "ERR no"),
+            vec!["CLUSTER", "INFO"],
+            "disabled",
+            "ERR no",
+        ),
         (InfoWithout("run_id"), info.clone(), "tcp_port:", "run_id"),
-        (InfoWithout("run_id"), lua_info.clone(), "tcp_port:", "run_id"),
-        (InfoWithoutSection("Replication"), info.clone(), "# CPU", "role:"),
-        (InfoWithoutSection("Replication"), lua_info.clone(), "# CPU", "role:"),
-        (InfoShows("role", "none"), info.clone(), "role:none", "role:master"),
-        (InfoShows("role", "none"), lua_info, "role:none", "role:master"),
-        (TimeOfDayAsUptime, info, "uptime_in_seconds:", "uptime_in_seconds:0"),
-        (BarsInScripts("TIME"), script("return redis.call('time')"), "not allowed from script", "["),
-        (BarsInScripts("TIME"), script("return type(redis.pcall('TIME').err)"), "string", "error"),
+        (
+            InfoWithout("run_id"),
+            lua_info.clone(),
+            "tcp_port:",
+            "run_id",
+        ),
+        (
+            InfoWithoutSection("Replication"),
+            info.clone(),
+            "# CPU",
+            "role:",
+        ),
+        (
+            InfoWithoutSection("Replication"),
+            lua_info.clone(),
+            "# CPU",
+            "role:",
+        ),
+        (
+            InfoShows("role", "none"),
+            info.clone(),
+            "role:none",
+            "role:master",
+        ),
+        (
+            InfoShows("role", "none"),
+            lua_info,
+            "role:none",
+            "role:master",
+        ),
+        (
+            TimeOfDayAsUptime,
+            info,
+            "uptime_in_seconds:",
+            "uptime_in_seconds:0",
+        ),
+        (
+            BarsInScripts("TIME"),
+            script("return redis.call('time')"),
+            "not allowed from script",
+            "[",
+        ),
+        (
+            BarsInScripts("TIME"),
+            script("return type(redis.pcall('TIME').err)"),
+            "string",
+            "error",
+        ),
         (
             DeclaredKeysOnly,
             script("return redis.call('EXISTS', KEYS[1], 'taken')"),
             "undeclared key",
             "integer",
         ),
-        (DeclaredKeysOnly, script("return redis.call('ZCARD', KEYS[1])"), "(integer) 1", "error"),
-        (ScriptsNeedAKey, vec!["EVAL", "return 1", "0"], "without any input keys", "integer"),
-        (ScoresAsNumbers, script("return redis.call('ZSCORE', KEYS[1], 'ann')"), "(integer) 7", "\""),
+        (
+            DeclaredKeysOnly,
+            script("return redis.call('ZCARD', KEYS[1])"),
+            "(integer) 1",
+            "error",
+        ),
+        (
+            ScriptsNeedAKey,
+            vec!["EVAL", "return 1", "0"],
+            "without any input keys",
+            "integer",
+        ),
+        (
+            ScoresAsNumbers,
+            script("return redis.call('ZSCORE', KEYS[1], 'ann')"),
+            "(integer) 7",
+            "\"",
+        ),
         (
             ScoresAsNumbers,
             script("return redis.call('ZRANGE', KEYS[1], 0, 0, 'WITHSCORES')"),
@@ -63,10 +129,18 @@ fn each_quirk_changes_its_reply() {
             "function",
         ),
         (LuaOff, script("return 1"), "disabled", "integer"),
-        (SetNxGetAnswersNil, vec!["SET", "taken", "bob", "NX", "GET"], "(nil)", "ann"),
+        (
+            SetNxGetAnswersNil,
+            vec!["SET", "taken", "bob", "NX", "GET"],
+            "(nil)",
+            "ann",
+        ),
     ] {
         let reply = reply(quirk, &before, &command);
-        assert!(reply.contains(has) && !reply.contains(lacks), "{quirk:?}, {command:?}: {reply}");
+        assert!(
+            reply.contains(has) && !reply.contains(lacks),
+            "{quirk:?}, {command:?}: {reply}"
+        );
     }
 }
 
@@ -74,9 +148,19 @@ fn each_quirk_changes_its_reply() {
 fn a_script_has_the_quirks_under_its_own_hash() {
     let source = "return type(unpack)";
     let hash = RedisServer::start().command(&["SCRIPT", "LOAD", source]);
-    assert_eq!(reply(Quirk::NoGlobalUnpack, &[], &["SCRIPT", "LOAD", source]), hash.to_string());
+    assert_eq!(
+        reply(Quirk::NoGlobalUnpack, &[], &["SCRIPT", "LOAD", source]),
+        hash.to_string()
+    );
     for load in [["SCRIPT", "LOAD", source], ["EVAL", source, "0"]] {
-        assert_eq!(reply(Quirk::NoGlobalUnpack, &[&load], &["EVALSHA", hash.text(), "0"]), "\"nil\"");
+        assert_eq!(
+            reply(
+                Quirk::NoGlobalUnpack,
+                &[&load],
+                &["EVALSHA", hash.text(), "0"]
+            ),
+            "\"nil\""
+        );
     }
 }
 
@@ -87,14 +171,24 @@ fn a_front_closes_the_connection_at_a_command() {
     let mut client = Client::connect(front.address()).unwrap();
     assert_eq!(patiently(&mut client, &["PING"]).text(), "PONG");
     client.send(&["INFO"]).unwrap();
-    assert_eq!(client.receive_within(DEADLINE).unwrap_err().kind(), ErrorKind::UnexpectedEof);
-    assert_eq!((front.command_count("info"), front.command_count("GET")), (1, 0));
+    assert_eq!(
+        client.receive_within(DEADLINE).unwrap_err().kind(),
+        ErrorKind::UnexpectedEof
+    );
+    assert_eq!(
+        (front.command_count("info"), front.command_count("GET")),
+        (1, 0)
+    );
 }
 
 #[test]
 fn a_subscriber_in_resp3_gets_uncounted_arrays_and_may_do_nothing_else() {
     let server = RedisServer::start();
-    let quirks = [Quirk::MessagesAsArrays, Quirk::PublishCountsZero, Quirk::OnlyListensAfterSubscribe];
+    let quirks = [
+        Quirk::MessagesAsArrays,
+        Quirk::PublishCountsZero,
+        Quirk::OnlyListensAfterSubscribe,
+    ];
     let front = Front::before(&server, &quirks);
     let mut subscriber = TcpStream::connect(front.address()).unwrap();
     subscriber.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -107,10 +201,16 @@ fn a_subscriber_in_resp3_gets_uncounted_arrays_and_may_do_nothing_else() {
             received.extend(byte);
         }
     };
-    exchange("*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nc\r\n", ">3\r\n$9\r\nsubscribe");
+    exchange(
+        "*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nc\r\n",
+        ">3\r\n$9\r\nsubscribe",
+    );
 
     let mut publisher = Client::connect(front.address()).unwrap();
-    for command in [&["PUBLISH", "c", "m"], &["EVAL", "return redis.call('PUBLISH', 'c', 'm')", "0"]] {
+    for command in [
+        &["PUBLISH", "c", "m"],
+        &["EVAL", "return redis.call('PUBLISH', 'c', 'm')", "0"],
+    ] {
         assert_eq!(patiently(&mut publisher, command), Reply::Int(0));
         exchange("", "*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n");
     }
@@ -123,22 +223,42 @@ fn shards_get_scripts_by_their_fourth_word_and_a_scan_covers_all() {
     let front = Front::before_shards(&shards, &[]);
     let mut client = Client::connect(front.address()).unwrap();
     patiently(&mut client, &["SET", "a", ""]);
-    patiently(&mut client, &["EVAL", "redis.call('SET', KEYS[1], '')", "1", "{a}:1"]);
-    patiently(&mut client, &["EVAL", "redis.call('SET', ARGV[2], '')", "0", "b", "{a}:2"]);
-    assert_eq!([shards[0].keys(), shards[1].keys()], [vec!["{a}:2"], vec!["a", "{a}:1"]]);
+    patiently(
+        &mut client,
+        &["EVAL", "redis.call('SET', KEYS[1], '')", "1", "{a}:1"],
+    );
+    patiently(
+        &mut client,
+        &["EVAL", "redis.call('SET', ARGV[2], '')", "0", "b", "{a}:2"],
+    );
+    assert_eq!(
+        [shards[0].keys(), shards[1].keys()],
+        [vec!["{a}:2"], vec!["a", "{a}:1"]]
+    );
 
     let first = patiently(&mut client, &["SCAN", "0"]);
     let second = patiently(&mut client, &["SCAN", first.array()[0].text()]);
-    assert_eq!([&first, &second].map(|reply| reply.array()[1].array().len()), [1, 2]);
+    assert_eq!(
+        [&first, &second].map(|reply| reply.array()[1].array().len()),
+        [1, 2]
+    );
     assert_eq!(second.array()[0].text(), "0");
 }
 
 #[test]
 fn the_members_of_an_imitated_cluster_redirect_to_their_fronts() {
     let cluster = Provider::ElastiCacheCluster.start();
-    let [first, second] = cluster.fronts() else { panic!("two members") };
-    let reply = patiently(&mut Client::connect(first.address()).unwrap(), &["GET", "a"]);
-    assert_eq!(reply, Reply::Error(format!("MOVED 15495 {}", second.address())));
+    let [first, second] = cluster.fronts() else {
+        panic!("two members")
+    };
+    let reply = patiently(
+        &mut Client::connect(first.address()).unwrap(),
+        &["GET", "a"],
+    );
+    assert_eq!(
+        reply,
+        Reply::Error(format!("MOVED 15495 {}", second.address()))
+    );
 }
 
 const DEADLINE: Duration = Duration::from_secs(20);

@@ -27,7 +27,10 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let server = RedisServer::start();
-        Self { proxy: Proxy::before(&server), server }
+        Self {
+            proxy: Proxy::before(&server),
+            server,
+        }
     }
 
     /// A client whose connection has reached the server.
@@ -45,28 +48,43 @@ impl Fixture {
     }
 
     fn publish(&self) {
-        assert_eq!(self.server.command(&["PUBLISH", "news", "hello"]).int(), 1, "one subscriber");
+        assert_eq!(
+            self.server.command(&["PUBLISH", "news", "hello"]).int(),
+            1,
+            "one subscriber"
+        );
     }
 
     /// The number of the server's clients over TCP.
     fn clients_of_the_server(&self) -> usize {
-        self.server.command(&["CLIENT", "LIST"]).text().matches(" addr=127.0.0.1:").count()
+        self.server
+            .command(&["CLIENT", "LIST"])
+            .text()
+            .matches(" addr=127.0.0.1:")
+            .count()
     }
 
     /// Makes the server close its clients' connections.
     fn close_from_the_server(&self) {
-        self.server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
+        self.server
+            .command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
     }
 }
 
 #[track_caller]
 fn assert_answers(client: &mut Client) {
-    assert_eq!(client.ask(&["PING"]).unwrap(), Reply::Status("PONG".to_owned()));
+    assert_eq!(
+        client.ask(&["PING"]).unwrap(),
+        Reply::Status("PONG".to_owned())
+    );
 }
 
 #[track_caller]
 fn assert_silent(client: &mut Client) {
-    assert_eq!(client.receive_within(SILENCE).unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert_eq!(
+        client.receive_within(SILENCE).unwrap_err().kind(),
+        ErrorKind::WouldBlock
+    );
 }
 
 #[track_caller]
@@ -103,7 +121,10 @@ fn a_proxy_has_the_servers_url_but_for_the_port() {
     let server = RedisServer::builder().password("secret").start();
     let proxy = Proxy::before(&server);
     assert_ne!(proxy.port(), server.port());
-    assert_eq!(proxy.url(), format!("redis://:secret@127.0.0.1:{}", proxy.port()));
+    assert_eq!(
+        proxy.url(),
+        format!("redis://:secret@127.0.0.1:{}", proxy.port())
+    );
 }
 
 #[test]
@@ -112,7 +133,10 @@ fn a_proxy_passes_more_than_sockets_buffer() {
     let mut client = fixture.client();
     let value: String = ('a'..='z').cycle().take(16 << 20).collect();
     client.ask(&["SET", "key", &value]).unwrap();
-    assert!(client.ask(&["GET", "key"]).unwrap().text() == value, "the value has changed on the way");
+    assert!(
+        client.ask(&["GET", "key"]).unwrap().text() == value,
+        "the value has changed on the way"
+    );
 }
 
 #[test]
@@ -121,9 +145,11 @@ fn a_proxy_passes_the_clients_end() {
     let client = fixture.client();
     assert_eq!(fixture.clients_of_the_server(), 1);
     drop(client);
-    wait_until("the server knows that its client has gone", DEADLINE, || {
-        fixture.clients_of_the_server() == 0
-    });
+    wait_until(
+        "the server knows that its client has gone",
+        DEADLINE,
+        || fixture.clients_of_the_server() == 0,
+    );
 }
 
 #[test]
@@ -156,8 +182,8 @@ fn a_half_close_leaves_the_other_way_open() {
 fn a_dead_server_resets_clients_of_its_proxy() {
     let fixture = Fixture::new();
     fixture.server.kill();
-    let outcome =
-        Client::connect(fixture.proxy.address()).and_then(|mut client| client.receive_within(DEADLINE));
+    let outcome = Client::connect(fixture.proxy.address())
+        .and_then(|mut client| client.receive_within(DEADLINE));
     assert_eq!(outcome.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
@@ -205,7 +231,10 @@ fn a_delay_does_not_reduce_throughput() {
     for number in 1..=20 {
         assert_receives(&mut client, &format!("(integer) {number}"));
     }
-    assert!(began.net() < Duration::from_secs(2), "one after the other they take 4 s");
+    assert!(
+        began.net() < Duration::from_secs(2),
+        "one after the other they take 4 s"
+    );
 }
 
 #[test]
@@ -276,7 +305,11 @@ fn a_held_end_comes_when_the_proxy_passes() {
     fixture.server.kill();
     assert_silent(&mut client);
     fixture.proxy.pass();
-    assert!(client.receive_within(DEADLINE).is_err_and(|error| error.kind() != ErrorKind::WouldBlock));
+    assert!(
+        client
+            .receive_within(DEADLINE)
+            .is_err_and(|error| error.kind() != ErrorKind::WouldBlock)
+    );
 }
 
 #[test]
@@ -285,7 +318,9 @@ fn requests_arrive_while_replies_are_dropped() {
     let mut client = fixture.client();
     fixture.proxy.drop_replies();
     client.send(&["SET", "key", "value"]).unwrap();
-    wait_until("the request arrives", DEADLINE, || fixture.server.get("key").is_some());
+    wait_until("the request arrives", DEADLINE, || {
+        fixture.server.get("key").is_some()
+    });
     assert_silent(&mut client);
     assert_eq!(fixture.server.get("key").as_deref(), Some("value"));
 }
@@ -321,7 +356,9 @@ fn the_proxy_never_delivers_dropped_data() {
     client.send(&["INCR", "key"]).unwrap();
     fixture.proxy.drop_replies();
     client.send(&["INCRBY", "key", "10"]).unwrap();
-    wait_until("the request arrives", DEADLINE, || fixture.server.get("key").is_some());
+    wait_until("the request arrives", DEADLINE, || {
+        fixture.server.get("key").is_some()
+    });
     assert_silent(&mut client);
     assert_eq!(fixture.server.get("key").as_deref(), Some("10"));
     fixture.proxy.pass();
@@ -402,7 +439,9 @@ fn a_reset_reaches_every_client_and_the_server() {
     fixture.proxy.reset();
     assert_ends(&mut first, ErrorKind::ConnectionReset);
     assert_ends(&mut second, ErrorKind::ConnectionReset);
-    wait_until("the server knows of both", DEADLINE, || fixture.clients_of_the_server() == 0);
+    wait_until("the server knows of both", DEADLINE, || {
+        fixture.clients_of_the_server() == 0
+    });
 }
 
 #[test]
@@ -421,8 +460,8 @@ fn each_new_connection_is_reset_while_existing_ones_pass() {
     fixture.proxy.reset_each_new();
     for _ in 0..3 {
         // The reset may arrive before the connect returns.
-        let outcome =
-            Client::connect(fixture.proxy.address()).and_then(|mut client| client.receive_within(DEADLINE));
+        let outcome = Client::connect(fixture.proxy.address())
+            .and_then(|mut client| client.receive_within(DEADLINE));
         assert_eq!(outcome.unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
     assert_answers(&mut existing);
@@ -454,7 +493,9 @@ fn a_slow_close_passes_the_servers_end_only_later() {
     assert_silent(&mut client);
     assert_ends(&mut client, ErrorKind::UnexpectedEof);
     assert!(began.elapsed() >= LATE, "it took {:?}", began.elapsed());
-    client.send(&["PING"]).expect("only the server's half is closed");
+    client
+        .send(&["PING"])
+        .expect("only the server's half is closed");
 }
 
 #[test]
@@ -482,7 +523,10 @@ fn any_other_behaviour_ends_a_refusal_on_the_same_port() {
     let address = fixture.proxy.address();
     for accept_again in [Proxy::pass, Proxy::half_open, Proxy::reset_on_request] {
         fixture.proxy.refuse();
-        assert_eq!(Client::connect(&address).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        assert_eq!(
+            Client::connect(&address).unwrap_err().kind(),
+            ErrorKind::ConnectionRefused
+        );
         accept_again(&fixture.proxy);
         Client::connect(&address).unwrap();
     }
@@ -508,18 +552,34 @@ fn new_connections_do_not_find_hidden_commands() {
     assert_eq!([next().text(), next().text()], ["OK", "OK"]);
     assert_eq!(next().error(), Some("ERR unknown command 'eval'"));
     assert_eq!(next().text(), value);
-    assert!(existing.ask(&["HELLO", "2", "AUTH", "default", "secret"]).unwrap().error().is_none());
+    assert!(
+        existing
+            .ask(&["HELLO", "2", "AUTH", "default", "secret"])
+            .unwrap()
+            .error()
+            .is_none()
+    );
 }
 
 #[test]
 fn connections_are_counted_in_all_and_now() {
     let fixture = Fixture::new();
     let (first, second) = (fixture.client(), fixture.client());
-    assert_eq!((fixture.proxy.connections(), fixture.proxy.open_connections()), (2, 2));
+    assert_eq!(
+        (
+            fixture.proxy.connections(),
+            fixture.proxy.open_connections()
+        ),
+        (2, 2)
+    );
     drop(first);
-    wait_until("the first is gone", DEADLINE, || fixture.proxy.open_connections() == 1);
+    wait_until("the first is gone", DEADLINE, || {
+        fixture.proxy.open_connections() == 1
+    });
     drop(second);
-    wait_until("both are gone", DEADLINE, || fixture.proxy.open_connections() == 0);
+    wait_until("both are gone", DEADLINE, || {
+        fixture.proxy.open_connections() == 0
+    });
     assert_eq!(fixture.proxy.connections(), 2);
 }
 
@@ -528,7 +588,13 @@ fn a_connection_that_was_reset_at_once_counts_as_accepted() {
     let fixture = Fixture::new();
     fixture.proxy.reset_each_new();
     let _ = Client::connect(fixture.proxy.address());
-    assert_eq!((fixture.proxy.connections(), fixture.proxy.open_connections()), (1, 0));
+    assert_eq!(
+        (
+            fixture.proxy.connections(),
+            fixture.proxy.open_connections()
+        ),
+        (1, 0)
+    );
 }
 
 #[test]
@@ -538,7 +604,9 @@ fn a_dead_connection_that_its_client_gave_up_is_not_open() {
     fixture.proxy.half_open();
     assert_eq!(fixture.proxy.open_connections(), 1);
     drop(client);
-    wait_until("the client has gone", DEADLINE, || fixture.proxy.open_connections() == 0);
+    wait_until("the client has gone", DEADLINE, || {
+        fixture.proxy.open_connections() == 0
+    });
 }
 
 #[test]
@@ -557,11 +625,20 @@ fn a_dropped_proxy_closes_its_port_connections_and_thread() {
     let began = Stopwatch::start();
     drop(proxy);
 
-    assert!(began.net() < Duration::from_secs(1), "it took {:?}", began.elapsed());
+    assert!(
+        began.net() < Duration::from_secs(1),
+        "it took {:?}",
+        began.elapsed()
+    );
     // The kernel lists a thread for a moment after it was joined.
-    wait_until("the thread has ended", DEADLINE, || thread_of_proxy(port).is_none());
+    wait_until("the thread has ended", DEADLINE, || {
+        thread_of_proxy(port).is_none()
+    });
     assert_ends(&mut client, ErrorKind::UnexpectedEof);
-    assert_eq!(Client::connect(&address).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(
+        Client::connect(&address).unwrap_err().kind(),
+        ErrorKind::ConnectionRefused
+    );
 }
 
 #[test]
@@ -576,11 +653,18 @@ fn an_idle_proxy_sleeps() {
     let turns = || {
         let status = fs::read_to_string(thread.join("status")).unwrap();
         let switches = |kind: &str| -> u64 {
-            status.lines().find_map(|line| line.strip_prefix(kind)?.trim().parse().ok()).unwrap()
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix(kind)?.trim().parse().ok())
+                .unwrap()
         };
         switches("voluntary_ctxt_switches:") + switches("nonvoluntary_ctxt_switches:")
     };
     let before = turns();
     assert_silent(&mut client);
-    assert!(turns() - before <= 2, "it was woken {} times", turns() - before);
+    assert!(
+        turns() - before <= 2,
+        "it was woken {} times",
+        turns() - before
+    );
 }

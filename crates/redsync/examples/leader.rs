@@ -1,4 +1,5 @@
-//! Three candidates for one office. The leader of each term stops working, and the next one takes over.
+//! Three candidates for one office. The leader of each term stops working, and the next one takes
+//! over.
 //!
 //! ```sh
 //! cargo run --example leader                              # in memory
@@ -19,7 +20,9 @@ pub(crate) async fn main() -> Result<(), redsync::Error> {
 
     let mut candidates = JoinSet::new();
     for number in 1..=3 {
-        let election = redsync.election("lock:scheduler").owner(format!("10.0.0.{number}:8080"));
+        let election = redsync
+            .election("lock:scheduler")
+            .owner(format!("10.0.0.{number}:8080"));
         candidates.spawn(async move {
             let work = election.lead(|leadership| async move {
                 println!("10.0.0.{number} leads in term {}", leadership.term());
@@ -31,7 +34,10 @@ pub(crate) async fn main() -> Result<(), redsync::Error> {
     }
 
     // Any process can ask who leads, without being a candidate.
-    let mut observer = redsync.election("lock:scheduler").observe().every(Duration::from_millis(50));
+    let mut observer = redsync
+        .election("lock:scheduler")
+        .observe()
+        .every(Duration::from_millis(50));
     loop {
         tokio::select! {
             state = observer.next() => match state? {

@@ -14,11 +14,18 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-#[allow(dead_code, reason = "a test borrows the client, and has a main of its own")]
+#[allow(
+    dead_code,
+    reason = "a test borrows the client, and has a main of its own"
+)]
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:6379".into());
-    let redsync = Redsync::new(RedisNode::with_client(PlainClient::connect(&address).await?))?;
+    let address = std::env::args()
+        .nth(1)
+        .unwrap_or_else(|| "127.0.0.1:6379".into());
+    let redsync = Redsync::new(RedisNode::with_client(
+        PlainClient::connect(&address).await?,
+    ))?;
 
     let guard = redsync.mutex("lock:own-client").lock().await?;
     println!("held for {:?} by {}", guard.remaining(), guard.token());
@@ -28,8 +35,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// One socket, and a task that sends requests in order and reads the replies.
 ///
-/// It is short and does not reconnect. It keeps the two essential promises: it sends nothing twice, and a
-/// cancelled call does not shift the replies of other calls.
+/// It is short and does not reconnect. It keeps the two essential promises: it sends nothing twice,
+/// and a cancelled call does not shift the replies of other calls.
 #[derive(Debug)]
 pub(crate) struct PlainClient {
     address: String,
@@ -45,7 +52,10 @@ impl PlainClient {
         socket.set_nodelay(true)?;
         let (requests, queue) = mpsc::unbounded_channel();
         tokio::spawn(serve_requests(BufReader::new(socket), queue));
-        Ok(Self { address: address.to_owned(), requests })
+        Ok(Self {
+            address: address.to_owned(),
+            requests,
+        })
     }
 }
 
@@ -63,11 +73,14 @@ impl Client for PlainClient {
             // The task has ended, so it never sent the request.
             sent.map_err(|_| NodeFault::unreachable("the connection is closed"))?;
             // The task ended while it had the request. The server may have applied it.
-            answer.await.unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
+            answer
+                .await
+                .unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
         })
     }
 
-    /// Returns false, because RESP2 on one socket supports no pushes. Waiters then poll 20 times a second.
+    /// Returns false, because RESP2 on one socket supports no pushes. Waiters then poll 20 times a
+    /// second.
     fn subscribe<'a>(&'a self, _channel: &'a str, _messages: Messages) -> Answer<'a, bool> {
         Box::pin(ready(Ok(false)))
     }
@@ -79,19 +92,26 @@ impl fmt::Display for PlainClient {
     }
 }
 
-async fn serve_requests(mut socket: BufReader<TcpStream>, mut queue: mpsc::UnboundedReceiver<Request>) {
+async fn serve_requests(
+    mut socket: BufReader<TcpStream>,
+    mut queue: mpsc::UnboundedReceiver<Request>,
+) {
     while let Some((bytes, reply)) = queue.recv().await {
         if socket.write_all(&bytes).await.is_err() {
             return;
         }
         // Reads the reply even if the caller has gone, so that the next caller gets its own reply.
-        let Ok(read) = read_reply(&mut socket).await else { return };
+        let Ok(read) = read_reply(&mut socket).await else {
+            return;
+        };
         let _ = reply.send(read);
     }
 }
 
 /// Returns a reply of the server or its error. An I/O error ends the connection.
-async fn read_reply(socket: &mut BufReader<TcpStream>) -> std::io::Result<Result<Reply, NodeFault>> {
+async fn read_reply(
+    socket: &mut BufReader<TcpStream>,
+) -> std::io::Result<Result<Reply, NodeFault>> {
     let mut line = String::new();
     if socket.read_line(&mut line).await? == 0 {
         return Err(std::io::ErrorKind::UnexpectedEof.into());
@@ -100,7 +120,10 @@ async fn read_reply(socket: &mut BufReader<TcpStream>) -> std::io::Result<Result
     let Some((kind, rest)) = line.split_at_checked(1) else {
         return Err(std::io::ErrorKind::InvalidData.into());
     };
-    let number = || rest.parse::<i64>().map_err(|_| std::io::ErrorKind::InvalidData);
+    let number = || {
+        rest.parse::<i64>()
+            .map_err(|_| std::io::ErrorKind::InvalidData)
+    };
     Ok(match kind {
         "+" => Ok(Reply::Text(rest.into())),
         ":" => Ok(Reply::Int(number()?)),

@@ -1,12 +1,12 @@
-//! Pauses a holder for longer than its lock lasts. It then resumes and writes. Without fences, an update is
-//! lost; with fences, the account refuses the late write.
+//! Pauses a holder for longer than its lock lasts. It then resumes and writes. Without fences, an
+//! update is lost; with fences, the account refuses the late write.
 //!
 //! ```sh
 //! cargo run --example paused_holder --features sqlite
 //! ```
 //!
-//! The example needs no server: the lock and the account are in SQLite files. The program starts itself again
-//! for each worker.
+//! The example needs no server: the lock and the account are in SQLite files. The program starts
+//! itself again for each worker.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Write, stdin};
@@ -38,11 +38,19 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 /// Adds `amount` to the account. A program that uses redsync has this shape.
 #[tokio::main]
 async fn work(directory: &Path, amount: i64, fenced: bool) -> Result<(), Box<dyn Error>> {
-    let redsync = Redsync::connect([format!("sqlite://{}", directory.join("locks.db").display())]).await?;
-    let account = Account { rows: Connection::open(directory.join("account.db"))?, fenced };
-    // A guard renews itself, but not while its process is paused. Renewal is off here: a pause during a
-    // renewal would keep the lock file blocked.
-    let mutex = redsync.mutex("lock:account").expiry(EXPIRY).renew(false).fenced();
+    let redsync =
+        Redsync::connect([format!("sqlite://{}", directory.join("locks.db").display())]).await?;
+    let account = Account {
+        rows: Connection::open(directory.join("account.db"))?,
+        fenced,
+    };
+    // A guard renews itself, but not while its process is paused. Renewal is off here: a pause
+    // during a renewal would keep the lock file blocked.
+    let mutex = redsync
+        .mutex("lock:account")
+        .expiry(EXPIRY)
+        .renew(false)
+        .fenced();
     loop {
         let guard = mutex.lock().await?;
         let Some(balance) = account.read(guard.fence())? else {
@@ -50,7 +58,10 @@ async fn work(directory: &Path, amount: i64, fenced: bool) -> Result<(), Box<dyn
             continue;
         };
         match fenced {
-            true => say(&format!("has the lock with fence {} and reads {balance}", guard.fence())),
+            true => say(&format!(
+                "has the lock with fence {} and reads {balance}",
+                guard.fence()
+            )),
             false => say(&format!("has the lock and reads {balance}")),
         }
 
@@ -60,8 +71,8 @@ async fn work(directory: &Path, amount: i64, fenced: bool) -> Result<(), Box<dyn
             continue;
         }
         say(&format!("checks the lock: valid. It {ABOUT_TO} {sum}"));
-        // A pause can happen anywhere. To place it here, the worker waits for a line that arrives when it
-        // resumes.
+        // A pause can happen anywhere. To place it here, the worker waits for a line that arrives
+        // when it resumes.
         stdin().read_line(&mut String::new())?;
 
         if !account.write(guard.fence(), sum)? {
@@ -91,7 +102,9 @@ impl Account {
             true => "UPDATE account SET fence = ?1 WHERE fence <= ?1 RETURNING balance",
             false => "SELECT balance FROM account WHERE ?1 = ?1",
         };
-        self.rows.query_row(sql, [fence.as_i64()], |row| row.get(0)).optional()
+        self.rows
+            .query_row(sql, [fence.as_i64()], |row| row.get(0))
+            .optional()
     }
 
     /// Returns false if a later holder was there.
@@ -113,18 +126,36 @@ fn run_both_variants() -> Result<ExitCode, Box<dyn Error>> {
     );
     println!("WITHOUT FENCES: the account accepts every write.");
     let without = run(PLAIN)?;
-    println!("          The account has {} instead of 160: B's update is lost.\n", without.balance);
+    println!(
+        "          The account has {} instead of 160: B's update is lost.\n",
+        without.balance
+    );
 
     println!("WITH FENCES: the account refuses a fence that is smaller than one that it has seen.");
     let with = run(FENCED)?;
-    println!("          The account has {}: both updates are there.", with.balance);
+    println!(
+        "          The account has {}: both updates are there.",
+        with.balance
+    );
 
-    let is_as_expected =
-        without == Run { balance: 110, refused: 0 } && with == Run { balance: 160, refused: 1 };
+    let is_as_expected = without
+        == Run {
+            balance: 110,
+            refused: 0,
+        }
+        && with
+            == Run {
+                balance: 160,
+                refused: 1,
+            };
     if !is_as_expected {
         eprintln!("Unexpected result: {without:?}, {with:?}");
     }
-    Ok(if is_as_expected { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_as_expected {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// The result of one variant.
@@ -147,7 +178,10 @@ fn run(account: &'static str) -> Result<Run, Box<dyn Error>> {
     let mut a = Worker::start("A", 10, directory.path(), account, began)?;
     a.wait_until_it_is_about_to_write()?;
     a.pause()?;
-    note(began, "      A is paused for longer than its lock lasts. B starts and waits for the lock");
+    note(
+        began,
+        "      A is paused for longer than its lock lasts. B starts and waits for the lock",
+    );
     let b = Worker::start("B", 50, directory.path(), account, began)?;
     let refused = b.end()?;
     note(began, "      A resumes");
@@ -203,7 +237,11 @@ impl Worker {
     }
 
     fn go_on(&mut self) -> Result<(), Box<dyn Error>> {
-        self.child.stdin.as_mut().ok_or("no input pipe")?.write_all(b"\n")?;
+        self.child
+            .stdin
+            .as_mut()
+            .ok_or("no input pipe")?
+            .write_all(b"\n")?;
         kill_process(Pid::from_child(&self.child), Signal::CONT)?;
         Ok(())
     }
@@ -212,9 +250,17 @@ impl Worker {
     fn end(mut self) -> Result<usize, Box<dyn Error>> {
         // The worker reads no further line.
         drop(self.child.stdin.take());
-        let refused = self.said.iter().filter(|line| line.contains(REFUSED)).count();
+        let refused = self
+            .said
+            .iter()
+            .filter(|line| line.contains(REFUSED))
+            .count();
         let status = self.child.wait()?;
-        if status.success() { Ok(refused) } else { Err(format!("a worker failed: {status}").into()) }
+        if status.success() {
+            Ok(refused)
+        } else {
+            Err(format!("a worker failed: {status}").into())
+        }
     }
 }
 

@@ -1,8 +1,9 @@
-//! Compile-time checks that the public types are `Send` and `Sync`, and that their futures are `Send`.
+//! Compile-time checks that the public types are `Send` and `Sync`, and that their futures are
+//! `Send`.
 
 use crate::{
-    Builder, Error, Fence, FenceCheck, Guard, Guards, Lease, LockAll, LockOptions, Lost, LostSignal,
-    LostSignals, Mutex, Once, Redsync, RwMutex, Turn, Wait,
+    Builder, Error, Fence, FenceCheck, Guard, Guards, Lease, LockAll, LockOptions, Lost,
+    LostSignal, LostSignals, Mutex, Once, Redsync, RwMutex, Turn, Wait,
 };
 
 const fn is_shared<T: Send + Sync + Unpin + 'static>() {}
@@ -20,13 +21,21 @@ const _: () = {
     is_shared::<(Lease, Error, FenceCheck)>();
     is_shared::<(crate::Election, crate::Leadership, crate::inspect::Observer)>();
     is_shared::<(crate::inspect::Inspection, crate::inspect::Listing)>();
-    is_shared::<(crate::clock::SystemClock, crate::clock::DrivenClock, crate::node::MemoryNode)>();
+    is_shared::<(
+        crate::clock::SystemClock,
+        crate::clock::DrivenClock,
+        crate::node::MemoryNode,
+    )>();
 };
 
 #[cfg(feature = "blocking")]
 const _: () = {
     is_shared::<crate::blocking::Redsync>();
-    is_shared::<(crate::blocking::Election, crate::blocking::Leadership, crate::blocking::Observer)>();
+    is_shared::<(
+        crate::blocking::Election,
+        crate::blocking::Leadership,
+        crate::blocking::Observer,
+    )>();
     is_shared::<(crate::blocking::Mutex, crate::blocking::Guard<Fence>)>();
     is_shared::<(crate::blocking::LockAll, crate::blocking::Guards<Fence>)>();
     is_shared::<(
@@ -56,7 +65,11 @@ fn futures_are_send(redsync: &Redsync, guard: Guard<Fence>) {
     is_send(redsync.lock_all(["name"]).run_blocking(|_| ()));
     is_send(redsync.semaphore("name", 2).run(async {}));
     is_send(redsync.check_nodes());
-    is_send(redsync.once("name", std::time::Duration::from_secs(1)).begin());
+    is_send(
+        redsync
+            .once("name", std::time::Duration::from_secs(1))
+            .begin(),
+    );
     is_send(guard.unlock());
     let election = redsync.election("name");
     is_send(election.lead(|leadership| async move { leadership.guard().extend().await }));

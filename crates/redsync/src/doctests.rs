@@ -1,5 +1,5 @@
-//! Compiles the Rust examples of the manual as doc tests. Each page is included as the documentation of an
-//! empty module.
+//! Compiles the Rust examples of the manual as doc tests. Each page is included as the
+//! documentation of an empty module.
 //!
 //! `docs/fencing.md` is not here: `tests/recipes/` runs its code.
 

@@ -1,5 +1,5 @@
-//! The library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for each node that
-//! did not agree. [`Lost`] says why a guard is no longer exclusive.
+//! The library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for each
+//! node that did not agree. [`Lost`] says why a guard is no longer exclusive.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -11,9 +11,9 @@ use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
-/// [`Display`](fmt::Display) is one complete line for a person. It names each node that did not agree, and
-/// says why. So there is no [`source`](StdError::source) that would repeat it. Programs decide by
-/// [`kind`](Error::kind), and find the nodes' errors in [`nodes`](Error::nodes).
+/// [`Display`](fmt::Display) is one complete line for a person. It names each node that did not
+/// agree, and says why. So there is no [`source`](StdError::source) that would repeat it. Programs
+/// decide by [`kind`](Error::kind), and find the nodes' errors in [`nodes`](Error::nodes).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -25,8 +25,8 @@ pub enum Error {
         name: LockName,
         /// What was attempted.
         operation: Operation,
-        /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any node had
-        /// refused.
+        /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any
+        /// node had refused.
         nodes: Vec<NodeError>,
         /// True if the name is of a [semaphore](crate::Semaphore) with too few free slots.
         is_semaphore: bool,
@@ -67,8 +67,8 @@ pub enum Error {
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
     },
-    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the work may
-    /// be done. Go's redsync: `ErrLockAlreadyExpired`.
+    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the
+    /// work may be done. Go's redsync: `ErrLockAlreadyExpired`.
     Lost(Lost),
     /// The caller cancelled the wait; see [`Mutex::lock_unless`](crate::Mutex::lock_unless).
     #[non_exhaustive]
@@ -76,9 +76,9 @@ pub enum Error {
         /// The lock.
         name: LockName,
     },
-    /// [`LockAll`](crate::LockAll) would wait for a lock that its caller holds already. If another part of
-    /// the same task releases that guard, set a limit for the [wait](crate::LockAll::wait). A single mutex
-    /// does not return this error: it waits, and logs a warning.
+    /// [`LockAll`](crate::LockAll) would wait for a lock that its caller holds already. If another
+    /// part of the same task releases that guard, set a limit for the [wait](crate::LockAll::wait).
+    /// A single mutex does not return this error: it waits, and logs a warning.
     WouldDeadlock {
         /// The lock.
         name: LockName,
@@ -139,7 +139,8 @@ pub enum ErrorKind {
     Cancelled,
     /// [`Error::WouldDeadlock`]: the caller would wait for itself. A retry does not help.
     WouldDeadlock,
-    /// [`Error::InvalidOption`], [`Error::InvalidUrl`] or [`Error::DuplicateNode`]: a mistake of the caller.
+    /// [`Error::InvalidOption`], [`Error::InvalidUrl`] or [`Error::DuplicateNode`]: a mistake of
+    /// the caller.
     Invalid,
     /// [`Error::ShutDown`]: the client takes no more locks.
     ShutDown,
@@ -165,8 +166,8 @@ pub enum NodeError {
         /// The node.
         node: String,
     },
-    /// The node granted the lease, but its vote does not count yet. It restarted or took over from another
-    /// server, and may have forgotten another holder.
+    /// The node granted the lease, but its vote does not count yet. It restarted or took over from
+    /// another server, and may have forgotten another holder.
     #[non_exhaustive]
     Withheld {
         /// The node.
@@ -199,12 +200,24 @@ impl Error {
         total: usize,
         nodes: Vec<NodeError>,
     ) -> Self {
-        Self::NoQuorum { name, operation, total, nodes, is_job_in_doubt: false, is_about_record: false }
+        Self::NoQuorum {
+            name,
+            operation,
+            total,
+            nodes,
+            is_job_in_doubt: false,
+            is_about_record: false,
+        }
     }
 
     /// [`Error::Taken`] for a lock.
     pub(crate) const fn taken(name: LockName, operation: Operation, nodes: Vec<NodeError>) -> Self {
-        Self::Taken { name, operation, nodes, is_semaphore: false }
+        Self::Taken {
+            name,
+            operation,
+            nodes,
+            is_semaphore: false,
+        }
     }
 
     /// The error's kind.
@@ -218,7 +231,9 @@ impl Error {
             Self::Cancelled { .. } => ErrorKind::Cancelled,
             Self::WouldDeadlock { .. } => ErrorKind::WouldDeadlock,
             Self::ShutDown => ErrorKind::ShutDown,
-            Self::InvalidOption(_) | Self::InvalidUrl(_) | Self::DuplicateNode { .. } => ErrorKind::Invalid,
+            Self::InvalidOption(_) | Self::InvalidUrl(_) | Self::DuplicateNode { .. } => {
+                ErrorKind::Invalid
+            }
             Self::Runtime { .. } => ErrorKind::Runtime,
         }
     }
@@ -227,7 +242,9 @@ impl Error {
     pub const fn name(&self) -> Option<&LockName> {
         match self {
             Self::Taken { name, .. }
-            | Self::NoQuorum { name: Some(name), .. }
+            | Self::NoQuorum {
+                name: Some(name), ..
+            }
             | Self::ValidityExhausted { name, .. }
             | Self::AlreadyExpired { name, .. }
             | Self::Cancelled { name }
@@ -242,9 +259,18 @@ impl Error {
         }
     }
 
-    /// How long until enough restarted nodes vote again, if nothing else keeps the caller from the lock.
+    /// How long until enough restarted nodes vote again, if nothing else keeps the caller from the
+    /// lock.
     pub(crate) fn wait_for_restarted(&self) -> Option<Duration> {
-        let Self::NoQuorum { operation: Operation::Lock, total, nodes, .. } = self else { return None };
+        let Self::NoQuorum {
+            operation: Operation::Lock,
+            total,
+            nodes,
+            ..
+        } = self
+        else {
+            return None;
+        };
         let is_silent = |node: &&NodeError| !node.is_answer() && !node.is_withheld();
         if nodes.iter().filter(is_silent).count() > Quorum::of(*total).ok()?.tolerated() {
             return None;
@@ -256,17 +282,24 @@ impl Error {
         waits.min()
     }
 
-    /// What a person has to change before the lock can be acquired, for an [`Error::NoQuorum`] that waiting
-    /// does not resolve. If the nodes need different changes, it is what most of them need. `None` if a later
-    /// try may succeed.
+    /// What a person has to change before the lock can be acquired, for an [`Error::NoQuorum`] that
+    /// waiting does not resolve. If the nodes need different changes, it is what most of them need.
+    /// `None` if a later try may succeed.
     pub fn remedy(&self) -> Option<Remedy> {
-        let Self::NoQuorum { total, nodes, .. } = self else { return None };
-        Remedy::of_too_many(nodes.iter().filter_map(NodeError::remedy), Quorum::of(*total).ok()?)
+        let Self::NoQuorum { total, nodes, .. } = self else {
+            return None;
+        };
+        Remedy::of_too_many(
+            nodes.iter().filter_map(NodeError::remedy),
+            Quorum::of(*total).ok()?,
+        )
     }
 
     /// True if so many nodes refuse a job because of a clock that no majority is left.
     fn is_about_clock(&self) -> bool {
-        let Self::NoQuorum { total, nodes, .. } = self else { return false };
+        let Self::NoQuorum { total, nodes, .. } = self else {
+            return false;
+        };
         // A fault with a remedy is about the clock of a local store, and not about a job.
         let is_about_clock = |node: &&NodeError| matches!(node, NodeError::Failed { source, .. } if source.code() == Some("CLOCK") && source.remedy().is_none());
         nodes.iter().filter(is_about_clock).count() > total - Quorum::majority_of(*total)
@@ -275,9 +308,9 @@ impl Error {
     /// The nodes that did not agree. Empty if no request was sent.
     pub fn nodes(&self) -> &[NodeError] {
         match self {
-            Self::Taken { nodes, .. } | Self::NoQuorum { nodes, .. } | Self::AlreadyExpired { nodes, .. } => {
-                nodes
-            }
+            Self::Taken { nodes, .. }
+            | Self::NoQuorum { nodes, .. }
+            | Self::AlreadyExpired { nodes, .. } => nodes,
             _ => &[],
         }
     }
@@ -300,7 +333,10 @@ impl NodeError {
         match self {
             Self::Failed { source, .. } => source.remedy(),
             Self::Withheld { wait: None, .. } => Some(Remedy::Node),
-            Self::Taken { .. } | Self::NotHeld { .. } | Self::Withheld { .. } | Self::Timeout { .. } => None,
+            Self::Taken { .. }
+            | Self::NotHeld { .. }
+            | Self::Withheld { .. }
+            | Self::Timeout { .. } => None,
         }
     }
 
@@ -323,28 +359,57 @@ impl NodeError {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Taken { name, is_semaphore: true, .. } => {
+            Self::Taken {
+                name,
+                is_semaphore: true,
+                ..
+            } => {
                 write!(f, "semaphore {name:?} has not enough free slots")
             }
-            Self::Taken { name, operation, nodes, .. } => match (operation, only_holder(nodes)) {
+            Self::Taken {
+                name,
+                operation,
+                nodes,
+                ..
+            } => match (operation, only_holder(nodes)) {
                 (Operation::Lock, _) if nodes.is_empty() => {
-                    write!(f, "the wait for lock {name:?} ended before the nodes had granted it")
+                    write!(
+                        f,
+                        "the wait for lock {name:?} ended before the nodes had granted it"
+                    )
                 }
                 (Operation::Lock, Some(holder)) => {
                     write!(f, "lock {name:?} is held by {}", HolderName(holder))
                 }
                 (Operation::Lock, None) => write!(f, "lock {name:?} is taken{}", Nodes(nodes)),
                 (_, Some(holder)) => {
-                    write!(f, "cannot {operation} lock {name:?}: it is now held by {}", HolderName(holder))
+                    write!(
+                        f,
+                        "cannot {operation} lock {name:?}: it is now held by {}",
+                        HolderName(holder)
+                    )
                 }
                 (_, None) => {
-                    write!(f, "cannot {operation} lock {name:?}: another client holds it{}", Nodes(nodes))
+                    write!(
+                        f,
+                        "cannot {operation} lock {name:?}: another client holds it{}",
+                        Nodes(nodes)
+                    )
                 }
             },
-            Self::NoQuorum { name: Some(name), nodes, is_job_in_doubt: true, .. } => {
+            Self::NoQuorum {
+                name: Some(name),
+                nodes,
+                is_job_in_doubt: true,
+                ..
+            } => {
                 let (restarted, failed): (Vec<_>, Vec<_>) =
                     nodes.iter().cloned().partition(NodeError::is_withheld);
-                let restarted = restarted.iter().map(NodeError::node).collect::<Vec<_>>().join(", ");
+                let restarted = restarted
+                    .iter()
+                    .map(NodeError::node)
+                    .collect::<Vec<_>>()
+                    .join(", ");
                 write!(
                     f,
                     "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
@@ -354,14 +419,26 @@ impl fmt::Display for Error {
                 }
                 f.write_str("; use run_if_unknown to run or skip it")
             }
-            Self::NoQuorum { name: Some(name), nodes, is_about_record: false, .. }
-                if self.is_about_clock() =>
-            {
+            Self::NoQuorum {
+                name: Some(name),
+                nodes,
+                is_about_record: false,
+                ..
+            } if self.is_about_clock() => {
                 write!(f, "a clock keeps job {name:?} from running{}", Nodes(nodes))
             }
-            Self::NoQuorum { name, operation, total, nodes, is_about_record, .. } => {
+            Self::NoQuorum {
+                name,
+                operation,
+                total,
+                nodes,
+                is_about_record,
+                ..
+            } => {
                 match name {
-                    Some(name) if *is_about_record => write!(f, "no quorum to record a run of job {name:?}")?,
+                    Some(name) if *is_about_record => {
+                        write!(f, "no quorum to record a run of job {name:?}")?
+                    }
                     Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
                     None => write!(f, "no quorum to {operation}")?,
                 }
@@ -372,13 +449,23 @@ impl fmt::Display for Error {
                     (1, _) if is_withheld => {}
                     (1, _) => f.write_str(": the only node failed")?,
                     (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
-                        write!(f, ": {failed} of {total} nodes cannot vote yet, {needed} must")?;
+                        write!(
+                            f,
+                            ": {failed} of {total} nodes cannot vote yet, {needed} must"
+                        )?;
                     }
                     (_, Operation::Lock | Operation::Connect | Operation::Inspect) => {
-                        write!(f, ": {failed} of {total} nodes failed, {needed} must answer")?;
+                        write!(
+                            f,
+                            ": {failed} of {total} nodes failed, {needed} must answer"
+                        )?;
                     }
                     (_, Operation::Extend | Operation::Unlock) => {
-                        write!(f, ": {needed} of {total} nodes must confirm, {} did not", nodes.len())?;
+                        write!(
+                            f,
+                            ": {needed} of {total} nodes must confirm, {} did not",
+                            nodes.len()
+                        )?;
                     }
                 }
                 Nodes(nodes).fmt(f)
@@ -389,7 +476,11 @@ impl fmt::Display for Error {
                     "lock {name:?} was granted too late: it took {took:.1?}, and nothing of its expiry is left"
                 )
             }
-            Self::AlreadyExpired { name, operation, nodes } => {
+            Self::AlreadyExpired {
+                name,
+                operation,
+                nodes,
+            } => {
                 let ended = "its lease has ended (expired, released or deleted)";
                 write!(f, "cannot {operation} lock {name:?}: {ended}")?;
                 match nodes.as_slice() {
@@ -409,10 +500,16 @@ impl fmt::Display for Error {
             Self::InvalidOption(invalid) => invalid.fmt(f),
             Self::InvalidUrl(invalid) => invalid.fmt(f),
             Self::DuplicateNode { first, second } if first == second => {
-                write!(f, "node {first} is listed twice; each node must be a server of its own")
+                write!(
+                    f,
+                    "node {first} is listed twice; each node must be a server of its own"
+                )
             }
             Self::DuplicateNode { first, second } => {
-                write!(f, "nodes {first} and {second} are the same server; each node must be one of its own")
+                write!(
+                    f,
+                    "nodes {first} and {second} are the same server; each node must be one of its own"
+                )
             }
             Self::Runtime { reason } => write!(f, "no runtime: {reason}"),
         }
@@ -426,7 +523,9 @@ fn only_holder(nodes: &[NodeError]) -> Option<&Holder> {
         _ => None,
     });
     let first = holders.next()??;
-    holders.all(|other| other.is_some_and(|other| other.token() == first.token())).then_some(first)
+    holders
+        .all(|other| other.is_some_and(|other| other.token() == first.token()))
+        .then_some(first)
 }
 
 /// Displays a holder, but not a value that may be the application's data.
@@ -442,7 +541,8 @@ impl fmt::Display for HolderName<'_> {
     }
 }
 
-/// Displays the nodes' errors after a colon, with nodes of the same cause in one group. Empty without errors.
+/// Displays the nodes' errors after a colon, with nodes of the same cause in one group. Empty
+/// without errors.
 struct Nodes<'a>(&'a [NodeError]);
 
 impl fmt::Display for Nodes<'_> {
@@ -461,7 +561,9 @@ impl fmt::Display for Nodes<'_> {
                 NodeError::Withheld { wait, .. } => *wait,
                 _ => None,
             };
-            let Some(last) = group.iter().max_by_key(wait) else { continue };
+            let Some(last) = group.iter().max_by_key(wait) else {
+                continue;
+            };
             let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
             let each = if group.len() > 1 { "each of " } else { "" };
             write!(f, "{each}{}{}", names.join(", "), last.after_name())?;
@@ -489,7 +591,10 @@ impl fmt::Display for NodeError {
         match self {
             Self::Taken { node, holder } => write!(f, "{node} is held by {}", HolderName(holder)),
             Self::NotHeld { node } => write!(f, "{node} has no such lease"),
-            Self::Withheld { node, wait: Some(wait) } => write!(
+            Self::Withheld {
+                node,
+                wait: Some(wait),
+            } => write!(
                 f,
                 "{node} restarted or took over, and may have forgotten the holder; it votes again in {}",
                 words::in_words(*wait)
@@ -525,7 +630,10 @@ impl StdError for NodeError {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         match self {
             Self::Failed { source, .. } => source.source(),
-            Self::Taken { .. } | Self::NotHeld { .. } | Self::Withheld { .. } | Self::Timeout { .. } => None,
+            Self::Taken { .. }
+            | Self::NotHeld { .. }
+            | Self::Withheld { .. }
+            | Self::Timeout { .. } => None,
         }
     }
 }
@@ -542,7 +650,11 @@ pub struct Lost {
 
 impl Lost {
     pub(crate) const fn new(name: LockName, was_released: bool, cause: Option<Arc<Error>>) -> Self {
-        Self { name, was_released, cause }
+        Self {
+            name,
+            was_released,
+            cause,
+        }
     }
 
     /// The lock.
@@ -555,11 +667,11 @@ impl Lost {
         self.was_released
     }
 
-    /// The error of the last renewal or extension, if it failed, also when the guard was released after that.
-    /// [`Error::ShutDown`] for blocking work that a shutdown has told to stop.
+    /// The error of the last renewal or extension, if it failed, also when the guard was released
+    /// after that. [`Error::ShutDown`] for blocking work that a shutdown has told to stop.
     ///
-    /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process was
-    /// paused.
+    /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process
+    /// was paused.
     pub fn cause(&self) -> Option<&Error> {
         self.cause.as_deref()
     }
@@ -607,7 +719,10 @@ mod tests {
     fn a_message_names_node_and_cause_once_and_the_cause_is_kept_as_a_value() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let fault = NodeFault::unreachable("cannot connect").with_source(refused);
-        let nodes = vec![NodeError::Failed { node: "redis://a".into(), source: fault }];
+        let nodes = vec![NodeError::Failed {
+            node: "redis://a".into(),
+            source: fault,
+        }];
         let error = Error::no_quorum(None, Operation::Connect, 1, nodes);
 
         assert_eq!(
@@ -615,8 +730,13 @@ mod tests {
             "no quorum to connect: the only node failed: redis://a: cannot connect"
         );
         assert!(error.source().is_none());
-        let cause = error.nodes()[0].source().and_then(|cause| cause.downcast_ref::<io::Error>());
-        assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::ConnectionRefused));
+        let cause = error.nodes()[0]
+            .source()
+            .and_then(|cause| cause.downcast_ref::<io::Error>());
+        assert_eq!(
+            cause.map(io::Error::kind),
+            Some(io::ErrorKind::ConnectionRefused)
+        );
     }
 
     #[test]
@@ -633,8 +753,15 @@ mod tests {
             ("job-7@web-2 nightly backup", hour, "web-2"),
             ("0123456789abcdef", hour, "token 0123456789abcdef"),
         ] {
-            let error = NodeError::Taken { node: "a".into(), holder: Holder::new(value, time_left) };
-            assert_eq!(error.to_string(), format!("a is held by {shown}"), "{value}");
+            let error = NodeError::Taken {
+                node: "a".into(),
+                holder: Holder::new(value, time_left),
+            };
+            assert_eq!(
+                error.to_string(),
+                format!("a is held by {shown}"),
+                "{value}"
+            );
         }
     }
 
@@ -644,7 +771,10 @@ mod tests {
             node: node.into(),
             wait: Some(Duration::from_secs(seconds)),
         };
-        let late = |node: &str| NodeError::Timeout { node: node.into(), after: Duration::from_secs(1) };
+        let late = |node: &str| NodeError::Timeout {
+            node: node.into(),
+            after: Duration::from_secs(1),
+        };
         let nodes = [
             restarted("a", 7),
             late("b"),
@@ -663,8 +793,15 @@ mod tests {
     fn a_long_wait_for_a_vote_is_given_in_hours_and_minutes() {
         for (seconds, said) in [(8, "8 s"), (57_395, "15 h 56 min")] {
             let wait = Some(Duration::from_secs(seconds));
-            let message = NodeError::Withheld { node: "redis://a".into(), wait }.to_string();
-            assert!(message.ends_with(&format!("it votes again in {said}")), "{message}");
+            let message = NodeError::Withheld {
+                node: "redis://a".into(),
+                wait,
+            }
+            .to_string();
+            assert!(
+                message.ends_with(&format!("it votes again in {said}")),
+                "{message}"
+            );
         }
     }
 }

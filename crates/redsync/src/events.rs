@@ -1,10 +1,11 @@
 //! Events for operators (`tracing`) and metrics (feature `metrics`).
 //!
-//! All names are here and in `docs/monitoring.md`. Names and fields are stable. Events contain the lock's
-//! name. Only the metrics of a job's loop have it as a label, because there may be millions of locks.
+//! All names are here and in `docs/monitoring.md`. Names and fields are stable. Events contain the
+//! lock's name. Only the metrics of a job's loop have it as a label, because there may be millions
+//! of locks.
 //!
-//! Units: event fields with a time are whole milliseconds and end in `_ms`. Metrics with a time are in
-//! seconds and end in `_seconds`.
+//! Units: event fields with a time are whole milliseconds and end in `_ms`. Metrics with a time are
+//! in seconds and end in `_seconds`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::protocol::overload::Overload;
 use crate::protocol::words::clean;
 use crate::protocol::{Fence, LockName};
 
-/// A lock's name in a field of an event or span. A name may come from a request, so line breaks and hidden
-/// characters are escaped.
+/// A lock's name in a field of an event or span. A name may come from a request, so line breaks and
+/// hidden characters are escaped.
 pub(crate) struct Shown<'a>(pub(crate) &'a LockName);
 
 impl fmt::Display for Shown<'_> {
@@ -32,8 +33,8 @@ impl fmt::Display for Shown<'_> {
 
 /// A call acquired the lock.
 ///
-/// `waited` and `remaining` are called only if a subscriber or recorder needs them. Most locks are free, and
-/// a clock read then costs as much as a protocol step.
+/// `waited` and `remaining` are called only if a subscriber or recorder needs them. Most locks are
+/// free, and a clock read then costs as much as a protocol step.
 pub(crate) fn acquired(
     lock: &LockName,
     tries: u32,
@@ -88,14 +89,15 @@ pub(crate) fn waits_for_itself(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "lock is held by its own waiter");
 }
 
-/// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true if it has
-/// warned.
+/// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true
+/// if it has warned.
 ///
 /// The event leaves out the value, which is the application's data.
 pub(crate) fn waits_behind_data(lock: &LockName, refusal: &Error) -> bool {
-    let has_data =
-        |error: &&NodeError| matches!(error, NodeError::Taken { holder, .. } if holder.seems_no_lock());
-    let Some(node) = refusal.nodes().iter().find(has_data).map(NodeError::node) else { return false };
+    let has_data = |error: &&NodeError| matches!(error, NodeError::Taken { holder, .. } if holder.seems_no_lock());
+    let Some(node) = refusal.nodes().iter().find(has_data).map(NodeError::node) else {
+        return false;
+    };
     tracing::warn!(lock = %Shown(lock), node, "waiting behind a key that seems to be no lock");
     true
 }
@@ -110,8 +112,12 @@ pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Du
 pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
     let remaining_ms = millis(remaining);
     match again {
-        true => tracing::info!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed again"),
-        false => tracing::trace!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed"),
+        true => {
+            tracing::info!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed again")
+        }
+        false => {
+            tracing::trace!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed")
+        }
     }
     metric::renewal("renewed");
 }
@@ -120,8 +126,12 @@ pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
 pub(crate) fn not_renewed(lock: &LockName, remaining: Duration, error: &Error, is_first: bool) {
     let (outcome, remaining_ms) = (outcome(error), millis(remaining));
     match is_first {
-        true => tracing::warn!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed"),
-        false => tracing::debug!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed"),
+        true => {
+            tracing::warn!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed")
+        }
+        false => {
+            tracing::debug!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed")
+        }
     }
     metric::renewal(outcome);
 }
@@ -155,7 +165,11 @@ pub(crate) fn handed_on(lock: &LockName) {
 }
 
 /// A held lock was adopted by its lease, or the adoption failed.
-pub(crate) fn adopted(lock: &LockName, remaining: impl Fn() -> Duration, result: Result<&(), &Error>) {
+pub(crate) fn adopted(
+    lock: &LockName,
+    remaining: impl Fn() -> Duration,
+    result: Result<&(), &Error>,
+) {
     match result {
         Ok(()) => {
             let remaining_ms = || millis(remaining());
@@ -177,14 +191,14 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
     }
 }
 
-/// The release after a caller's work failed. The caller gets the work's result, so only this event shows the
-/// error.
+/// The release after a caller's work failed. The caller gets the work's result, so only this event
+/// shows the error.
 pub(crate) fn done_unreleased(error: &Error) {
     tracing::warn!(lock = error.name().map(|name| tracing::field::display(Shown(name))), %error, "work is done, but its release failed");
 }
 
-/// The work of a job returned an error, which its caller may overlook. The error can be of any type, so the
-/// event cannot show it.
+/// The work of a job returned an error, which its caller may overlook. The error can be of any
+/// type, so the event cannot show it.
 pub(crate) fn job_failed(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "job failed");
 }
@@ -199,18 +213,25 @@ pub(crate) fn job_has_two_schedules(lock: &LockName) {
     tracing::warn!(lock = %Shown(lock), "job ran under another schedule");
 }
 
-/// Names a job whose loop runs in this process. A program has few loops, so their metrics can have these labels.
+/// Names a job whose loop runs in this process. A program has few loops, so their metrics can have
+/// these labels.
 #[cfg(feature = "schedule")]
 pub(crate) struct JobLabels {
     name: LockName,
-    #[cfg_attr(not(feature = "metrics"), expect(dead_code, reason = "events leave the prefix out"))]
+    #[cfg_attr(
+        not(feature = "metrics"),
+        expect(dead_code, reason = "events leave the prefix out")
+    )]
     prefix: Option<String>,
 }
 
 #[cfg(feature = "schedule")]
 impl JobLabels {
     pub(crate) fn new(name: &LockName, prefix: Option<&str>) -> Self {
-        Self { name: name.clone(), prefix: prefix.map(str::to_owned) }
+        Self {
+            name: name.clone(),
+            prefix: prefix.map(str::to_owned),
+        }
     }
 }
 
@@ -277,8 +298,8 @@ pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
     }
 }
 
-/// An open connection could not log in with the present credentials. It stays logged in with the previous
-/// ones.
+/// An open connection could not log in with the present credentials. It stays logged in with the
+/// previous ones.
 #[cfg(feature = "redis")]
 pub(crate) fn login_not_renewed(node: &str, fault: &NodeFault) {
     tracing::warn!(node, error = %fault, "new credentials do not work");
@@ -305,8 +326,8 @@ pub(crate) fn answered(
     metric::answered(node, operation.name(), took, error.and_then(failure));
 }
 
-/// Describes all metrics to the recorder. Sets every counter with known labels to 0, so that an alert sees
-/// its first increase.
+/// Describes all metrics to the recorder. Sets every counter with known labels to 0, so that an
+/// alert sees its first increase.
 pub(crate) fn describe(nodes: &[Arc<dyn Node>]) {
     metric::describe(nodes);
 }
@@ -350,7 +371,14 @@ pub(crate) enum RequestKind {
 
 impl RequestKind {
     #[cfg(feature = "metrics")]
-    const ALL: [Self; 6] = [Self::Acquire, Self::Enter, Self::Yield, Self::Extend, Self::Release, Self::Look];
+    const ALL: [Self; 6] = [
+        Self::Acquire,
+        Self::Enter,
+        Self::Yield,
+        Self::Extend,
+        Self::Release,
+        Self::Look,
+    ];
 
     const fn name(self) -> &'static str {
         match self {
@@ -400,7 +428,13 @@ const fn outcome(error: &Error) -> &'static str {
 
 /// The labels for a node's failures.
 #[cfg(feature = "metrics")]
-const FAILURES: [&str; 5] = ["timeout", "unreachable", "disconnected", "refused", "nonsense"];
+const FAILURES: [&str; 5] = [
+    "timeout",
+    "unreachable",
+    "disconnected",
+    "refused",
+    "nonsense",
+];
 
 /// Returns the label for a failure, or `None` for an answer.
 fn failure(error: &NodeError) -> Option<&'static str> {
@@ -424,8 +458,8 @@ mod metric {
     use super::{ACQUISITIONS, FAILURES, RENEWALS, RequestKind};
     use crate::node::Node;
 
-    /// Makes the call with both supported versions of the `metrics` crate. A program's recorder receives only
-    /// one of them.
+    /// Makes the call with both supported versions of the `metrics` crate. A program's recorder
+    /// receives only one of them.
     macro_rules! both {
         ($call:expr) => {
             $call;
@@ -452,21 +486,50 @@ mod metric {
             (ACQUISITIONS_TOTAL, "Calls that acquire a lock, by outcome."),
             (RENEWALS_TOTAL, "Renewals of held locks, by outcome."),
             (LOSSES_TOTAL, "Lost guards. Alert on every increase."),
-            (FENCE_CONFIRMATIONS_TOTAL, "Additional round trips because fence counters differed."),
-            (WITHHELD_VOTES_TOTAL, "Votes that did not count because the node had restarted."),
-            (MISSED_HAND_OVERS_TOTAL, "Hand-overs to a caller that had left, or had no time left."),
-            (NODE_ERRORS_TOTAL, "Requests that a node refused or did not answer."),
+            (
+                FENCE_CONFIRMATIONS_TOTAL,
+                "Additional round trips because fence counters differed.",
+            ),
+            (
+                WITHHELD_VOTES_TOTAL,
+                "Votes that did not count because the node had restarted.",
+            ),
+            (
+                MISSED_HAND_OVERS_TOTAL,
+                "Hand-overs to a caller that had left, or had no time left.",
+            ),
+            (
+                NODE_ERRORS_TOTAL,
+                "Requests that a node refused or did not answer.",
+            ),
         ];
         for (name, description) in counts {
-            both!(metrics::describe_counter!(name, metrics::Unit::Count, description));
+            both!(metrics::describe_counter!(
+                name,
+                metrics::Unit::Count,
+                description
+            ));
         }
         let times = [
-            (WAIT_SECONDS, "Duration of calls that acquire a lock, by outcome."),
-            (HOLD_SECONDS, "Time from the acquisition of a guard to its end."),
-            (NODE_SECONDS, "Time until a node answered a request or its deadline passed."),
+            (
+                WAIT_SECONDS,
+                "Duration of calls that acquire a lock, by outcome.",
+            ),
+            (
+                HOLD_SECONDS,
+                "Time from the acquisition of a guard to its end.",
+            ),
+            (
+                NODE_SECONDS,
+                "Time until a node answered a request or its deadline passed.",
+            ),
         ];
         for (name, description) in times {
-            both!(metrics::describe_histogram!(name, metrics::Unit::Seconds, description));
+            both!(metrics::describe_histogram!(
+                name,
+                metrics::Unit::Seconds,
+                description
+            ));
         }
         for outcome in ACQUISITIONS {
             both!(metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(0));
@@ -482,8 +545,11 @@ mod metric {
             both!(metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.clone()).increment(0));
             for operation in RequestKind::ALL.map(RequestKind::name) {
                 for error in FAILURES {
-                    let labels =
-                        [("node", node.clone()), ("operation", operation.into()), ("error", error.into())];
+                    let labels = [
+                        ("node", node.clone()),
+                        ("operation", operation.into()),
+                        ("error", error.into()),
+                    ];
                     both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(0));
                 }
             }
@@ -505,7 +571,11 @@ mod metric {
         const NAME: &str = "redsync_job_due_timestamp_seconds";
         const DESCRIPTION: &str = "The first scheduled time of a job since its last success.";
 
-        both!(metrics::describe_gauge!(NAME, metrics::Unit::Seconds, DESCRIPTION));
+        both!(metrics::describe_gauge!(
+            NAME,
+            metrics::Unit::Seconds,
+            DESCRIPTION
+        ));
         both!(metrics::gauge!(NAME, &job_labels(job)).set(Duration::from_secs(due)));
 
         // An alert sees the first increase of a counter only if that was 0 before.
@@ -526,7 +596,11 @@ mod metric {
 
         let mut labels = job_labels(job);
         labels.push(("outcome", outcome.to_owned()));
-        both!(metrics::describe_counter!(NAME, metrics::Unit::Count, DESCRIPTION));
+        both!(metrics::describe_counter!(
+            NAME,
+            metrics::Unit::Count,
+            DESCRIPTION
+        ));
         both!(metrics::counter!(NAME, &labels).increment(runs));
     }
 
@@ -568,7 +642,11 @@ mod metric {
     ) {
         let node = node.to_string();
         if let Some(failure) = failure {
-            let labels = [("node", node.clone()), ("operation", operation.into()), ("error", failure.into())];
+            let labels = [
+                ("node", node.clone()),
+                ("operation", operation.into()),
+                ("error", failure.into()),
+            ];
             both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1));
         }
         let node = Arc::<str>::from(node);
@@ -600,5 +678,11 @@ mod metric {
     pub(super) const fn loss() {}
     pub(super) fn held(_: impl FnOnce() -> Duration) {}
     pub(super) fn withheld(_: &dyn fmt::Display) {}
-    pub(super) fn answered(_: &dyn fmt::Display, _: &'static str, _: Duration, _: Option<&'static str>) {}
+    pub(super) fn answered(
+        _: &dyn fmt::Display,
+        _: &'static str,
+        _: Duration,
+        _: Option<&'static str>,
+    ) {
+    }
 }

@@ -1,39 +1,56 @@
-//! Keeps the library working in a forked process. `fork` does not copy helper threads, so a child must start
-//! its own. It does copy the state of random generators, so a child must not draw the same tokens as its
-//! parent.
+//! Keeps the library working in a forked process. `fork` does not copy helper threads, so a child
+//! must start its own. It does copy the state of random generators, so a child must not draw the
+//! same tokens as its parent.
 //!
-//! A fork is detected by a changed process id. Reading it is a system call, so only the creation of a client
-//! does that. All other code reads a cached count of forks.
+//! A fork is detected by a changed process id. Reading it is a system call, so only the creation of
+//! a client does that. All other code reads a cached count of forks.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Detects a fork since the last call. If there was one, reseeds the generator and counts it. Call this
-/// before creating a client.
+/// Detects a fork since the last call. If there was one, reseeds the generator and counts it. Call
+/// this before creating a client.
 pub(crate) fn notice() {
-    let (known, pid) = (PROCESS.load(Ordering::Acquire), u64::from(std::process::id()));
+    let (known, pid) = (
+        PROCESS.load(Ordering::Acquire),
+        u64::from(std::process::id()),
+    );
     if known >> 32 == pid {
         return;
     }
-    // Reseeds at the first call too, because a parent without a client may have used the generator. If the
-    // system's generator fails, the process id still distinguishes this process from its siblings.
-    SALT.store(rand::rng().reseed().map_or(pid, |()| rand::random()), Ordering::Relaxed);
-    let forks = if known == 0 { 0 } else { u64::from(known as u32) + 1 };
-    _ = PROCESS.compare_exchange(known, (pid << 32) | forks, Ordering::AcqRel, Ordering::Acquire);
+    // Reseeds at the first call too, because a parent without a client may have used the generator.
+    // If the system's generator fails, the process id still distinguishes this process from its
+    // siblings.
+    SALT.store(
+        rand::rng().reseed().map_or(pid, |()| rand::random()),
+        Ordering::Relaxed,
+    );
+    let forks = if known == 0 {
+        0
+    } else {
+        u64::from(known as u32) + 1
+    };
+    _ = PROCESS.compare_exchange(
+        known,
+        (pid << 32) | forks,
+        Ordering::AcqRel,
+        Ordering::Acquire,
+    );
 }
 
-/// Makes `random` differ from what the same generator gives in the parent and in its other children.
+/// Makes `random` differ from what the same generator gives in the parent and in its other
+/// children.
 ///
-/// SAFETY RULE (protocol §1): no two clients have the same token. The thread that forked keeps its parent's
-/// generator, and [`notice`] may reseed that of another thread.
+/// SAFETY RULE (protocol §1): no two clients have the same token. The thread that forked keeps its
+/// parent's generator, and [`notice`] may reseed that of another thread.
 pub(crate) fn salt(random: &mut [u8]) {
     if let Some(first) = random.first_chunk_mut() {
         *first = (u64::from_ne_bytes(*first) ^ SALT.load(Ordering::Relaxed)).to_ne_bytes();
     }
 }
 
-/// A static value that each forked process initialises again. A child never uses its parent's value, whose
-/// mutexes may stay locked for ever.
+/// A static value that each forked process initialises again. A child never uses its parent's
+/// value, whose mutexes may stay locked for ever.
 pub(crate) struct PerProcess<T> {
     value: OnceLock<T>,
     of_child: OnceLock<Box<Self>>,
@@ -41,7 +58,10 @@ pub(crate) struct PerProcess<T> {
 
 impl<T> PerProcess<T> {
     pub(crate) const fn new() -> Self {
-        Self { value: OnceLock::new(), of_child: OnceLock::new() }
+        Self {
+            value: OnceLock::new(),
+            of_child: OnceLock::new(),
+        }
     }
 
     pub(crate) fn get(&self) -> Option<&T> {
@@ -52,13 +72,18 @@ impl<T> PerProcess<T> {
         if let Some(value) = self.get() {
             return value;
         }
-        // Records this process's id, so that a child can detect that the value belongs to its parent.
+        // Records this process's id, so that a child can detect that the value belongs to its
+        // parent.
         notice();
         self.after(forks()).get_or_init(make)
     }
 
     fn after(&self, forks: u32) -> &OnceLock<T> {
-        &(0..forks).fold(self, |parent, _| parent.of_child.get_or_init(|| Box::new(Self::new()))).value
+        &(0..forks)
+            .fold(self, |parent, _| {
+                parent.of_child.get_or_init(|| Box::new(Self::new()))
+            })
+            .value
     }
 }
 
@@ -66,8 +91,8 @@ fn forks() -> u32 {
     PROCESS.load(Ordering::Acquire) as u32
 }
 
-/// The process id in the upper half, and the number of forks that led to it in the lower half. Zero before
-/// the first call of [`notice`].
+/// The process id in the upper half, and the number of forks that led to it in the lower half. Zero
+/// before the first call of [`notice`].
 static PROCESS: AtomicU64 = AtomicU64::new(0);
 
 static SALT: AtomicU64 = AtomicU64::new(0);

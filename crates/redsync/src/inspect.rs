@@ -21,8 +21,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Each result is a snapshot: a lock may change hands a moment later. To decide whether work may be done,
-//! take the lock.
+//! Each result is a snapshot: a lock may change hands a moment later. To decide whether work may be
+//! done, take the lock.
 
 pub use crate::admin::inspect::{HealthWarning, Inspection, LockState, NodeReport};
 pub use crate::admin::job_state::{Job, JobAttempt, JobOutcome, JobState};

@@ -1,6 +1,6 @@
-//! A distributed lock on Redis or Valkey: on one server, or on several independent servers of which a
-//! majority must agree ([Redlock]). Programs that use rslock, Go's redsync, redis-py or node-redlock can
-//! share locks with it on the same servers.
+//! A distributed lock on Redis or Valkey: on one server, or on several independent servers of which
+//! a majority must agree ([Redlock]). Programs that use rslock, Go's redsync, redis-py or
+//! node-redlock can share locks with it on the same servers.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -54,33 +54,35 @@
 //!
 //! # Guarantees
 //!
-//! * **Mutual exclusion.** At most one guard of a name is valid at a time, as long as a majority of nodes
-//!   keeps its leases. Only readers of an [`RwMutex`] hold a lock together.
-//! * **Renewal and loss.** A guard renews itself until it is dropped. If renewal fails for too long, the
-//!   guard is lost on time by the local clock, even if all servers hang.
-//! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the next one
-//!   in one round trip.
-//! * **Clean-up.** A cancelled call, a failed attempt or a dropped guard releases its leases. At worst, they
-//!   expire.
+//! * **Mutual exclusion.** At most one guard of a name is valid at a time, as long as a majority of
+//!   nodes keeps its leases. Only readers of an [`RwMutex`] hold a lock together.
+//! * **Renewal and loss.** A guard renews itself until it is dropped. If renewal fails for too
+//!   long, the guard is lost on time by the local clock, even if all servers hang.
+//! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the
+//!   next one in one round trip.
+//! * **Clean-up.** A cancelled call, a failed attempt or a dropped guard releases its leases. At
+//!   worst, they expire.
 //! * **Slow nodes.** A hung or dead minority delays no lock.
-//! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have forgotten
-//!   have expired.
+//! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have
+//!   forgotten have expired.
 //!
 //! # Limits
 //!
-//! * A paused process can resume after its lock has expired, and still write. Only a resource that compares
-//!   [fences](Mutex::fenced) can reject the write.
-//! * A server that was flushed, or that evicts keys, votes without its leases. [`Redsync::health_warnings`]
-//!   reports such servers.
+//! * A paused process can resume after its lock has expired, and still write. Only a resource that
+//!   compares [fences](Mutex::fenced) can reject the write.
+//! * A server that was flushed, or that evicts keys, votes without its leases.
+//!   [`Redsync::health_warnings`] reports such servers.
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
-//! `docs/safety.md` in the repository gives the reasons, and `docs/troubleshooting.md` is for operators.
+//! `docs/safety.md` in the repository gives the reasons, and `docs/troubleshooting.md` is for
+//! operators.
 //!
 //! # Modules
 //!
-//! The root has everything for taking locks. [`inspect`] has the results of queries about locks, [`node`] the
-//! contract for stores of your own, `redis` the nodes on Redis and Valkey, and [`clock`] the clocks.
+//! The root has everything for taking locks. [`inspect`] has the results of queries about locks,
+//! [`node`] the contract for stores of your own, `redis` the nodes on Redis and Valkey, and
+//! [`clock`] the clocks.
 //!
 //! # Features
 //!
@@ -118,7 +120,10 @@ pub mod node;
 mod options;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis nodes have connections"))]
+#[cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only Redis nodes have connections")
+)]
 mod residents;
 mod runtime;
 mod settings;
@@ -128,7 +133,8 @@ mod tokens;
 mod wait;
 mod witness;
 
-// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
+// them.
 mod redsync;
 
 mod lock;

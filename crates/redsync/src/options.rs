@@ -1,4 +1,5 @@
-//! A lock's options as the caller sets them, unchecked. `settings.rs` checks them when the lock is used.
+//! A lock's options as the caller sets them, unchecked. `settings.rs` checks them when the lock is
+//! used.
 //!
 //! The macro `option_methods!` generates the same setters for each type that has options.
 
@@ -15,8 +16,8 @@ use crate::wait::Wait;
 /// Options for a lock, as a value: keep it, and use it for many locks with
 /// [`Mutex::with`](crate::Mutex::with).
 ///
-/// [`Mutex`](crate::Mutex) has the same methods. A wrong value is an error when the lock is first used. Go's
-/// redsync: `Option`, `OptionFunc`.
+/// [`Mutex`](crate::Mutex) has the same methods. A wrong value is an error when the lock is first
+/// used. Go's redsync: `Option`, `OptionFunc`.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -72,8 +73,8 @@ impl OnLost {
         Self(Arc::new(function))
     }
 
-    /// Wraps the callback so that several guards can share it. It runs at most once, and only for a loss
-    /// after `is_complete` was set.
+    /// Wraps the callback so that several guards can share it. It runs at most once, and only for a
+    /// loss after `is_complete` was set.
     pub(crate) fn once_if(self, is_complete: Arc<AtomicBool>) -> Self {
         Self::new(move |lost| {
             if is_complete.swap(false, Ordering::Relaxed) {
@@ -132,17 +133,19 @@ impl Default for LockOptions {
     }
 }
 
-/// Generates the setters for `$carrier`. `$options` is the path of fields that leads to its [`LockOptions`].
+/// Generates the setters for `$carrier`. `$options` is the path of fields that leads to its
+/// [`LockOptions`].
 macro_rules! option_methods {
     ([$($parameter:ident)?] $carrier:ty, $($options:ident).*) => {
         /// # Lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
         impl $(<$parameter>)? $carrier {
             /// How long `lock` waits for a lock that is taken, and in which way: a
-            /// [`Duration`](std::time::Duration), or a [`Wait`](crate::Wait). Default: in the queue, for as
-            /// long as it takes.
+            /// [`Duration`](std::time::Duration), or a [`Wait`](crate::Wait). Default: in the
+            /// queue, for as long as it takes.
             ///
-            /// Go's redsync: `WithTries`, `WithRetryDelay`, `WithRetryDelayFunc`; a context with a deadline.
+            /// Go's redsync: `WithTries`, `WithRetryDelay`, `WithRetryDelayFunc`; a context with a
+            /// deadline.
             #[must_use]
             pub fn wait(mut self, wait: impl Into<$crate::wait::Wait>) -> Self {
                 self $(.$options)* .wait = wait.into();
@@ -152,8 +155,8 @@ macro_rules! option_methods {
             /// How long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
             ///
             /// If a holder crashes, the lock is free after this time, unless there is a
-            /// [`lock_delay`](Self::lock_delay). All clients of a lock should use the same expiry; see
-            /// [`restart_guard`](Self::restart_guard).
+            /// [`lock_delay`](Self::lock_delay). All clients of a lock should use the same expiry;
+            /// see [`restart_guard`](Self::restart_guard).
             ///
             /// Go's redsync: `WithExpiry`, `SetExpiry`.
             #[must_use]
@@ -162,9 +165,9 @@ macro_rules! option_methods {
                 self
             }
 
-            /// How long renewal may keep the lock held after its acquisition: at least the expiry. Then the
-            /// guard is lost, and the next client gets the lock. Default: no limit, so a task that hangs
-            /// holds its lock until the process ends.
+            /// How long renewal may keep the lock held after its acquisition: at least the expiry.
+            /// Then the guard is lost, and the next client gets the lock. Default: no limit, so a
+            /// task that hangs holds its lock until the process ends.
             ///
             /// It does not limit [`Guard::extend`](crate::Guard::extend).
             #[must_use]
@@ -173,42 +176,45 @@ macro_rules! option_methods {
                 self
             }
 
-            /// How long the lock stays closed after its acquisition, even if it is released earlier: at most
-            /// [`max_hold`](Self::max_hold). Default: no minimum.
+            /// How long the lock stays closed after its acquisition, even if it is released
+            /// earlier: at most [`max_hold`](Self::max_hold). Default: no minimum.
             ///
-            /// A short job that ten machines start at once would otherwise run ten times, because each
-            /// release hands the lock to the next waiter. With `hold_at_least`, such a release returns at
-            /// once, and no client gets the lock for the rest of the time. Let the others give up by then:
-            /// use [`try_lock`](crate::Mutex::try_lock), or a short [`wait`](Self::wait).
+            /// A short job that ten machines start at once would otherwise run ten times, because
+            /// each release hands the lock to the next waiter. With `hold_at_least`, such a release
+            /// returns at once, and no client gets the lock for the rest of the time. Let the
+            /// others give up by then: use [`try_lock`](crate::Mutex::try_lock), or a short
+            /// [`wait`](Self::wait).
             ///
-            /// The time counts from when the caller gets the guard, or [adopts](crate::Mutex::adopt) the
-            /// lease. A lock that was lost is not kept closed. If the holder crashes, its lock is free after
-            /// the expiry. **Do not** use it to run a job exactly once in a period: a caller that comes later
-            /// still gets its turn. [`Once`](crate::Once) is for that.
+            /// The time counts from when the caller gets the guard, or
+            /// [adopts](crate::Mutex::adopt) the lease. A lock that was lost is not kept closed. If
+            /// the holder crashes, its lock is free after the expiry. **Do not** use it to run a
+            /// job exactly once in a period: a caller that comes later still gets its turn.
+            /// [`Once`](crate::Once) is for that.
             ///
             /// A restarted node may have forgotten a closed lock, so the
-            /// [`restart_guard`](Self::restart_guard) also covers this time. A client that takes the same
-            /// lock without this option needs a [`max_expiry`](crate::Builder::max_expiry) of this length.
+            /// [`restart_guard`](Self::restart_guard) also covers this time. A client that takes
+            /// the same lock without this option needs a [`max_expiry`](crate::Builder::max_expiry)
+            /// of this length.
             #[must_use]
             pub fn hold_at_least(mut self, duration: std::time::Duration) -> Self {
                 self $(.$options)* .hold_at_least = Some(duration);
                 self
             }
 
-            /// The label that tells people who holds the lock. It is part of each token: 1 to 128 bytes,
-            /// printable, without blanks. Default: `host:pid`.
+            /// The label that tells people who holds the lock. It is part of each token: 1 to 128
+            /// bytes, printable, without blanks. Default: `host:pid`.
             #[must_use]
             pub fn owner(mut self, label: impl Into<String>) -> Self {
                 self $(.$options)* .owner = Some(label.into());
                 self
             }
 
-            /// A description of the holder's work, for people, such as `nightly backup of db-3`: 1 to 256
-            /// bytes without control characters. Default: none.
+            /// A description of the holder's work, for people, such as `nightly backup of db-3`: 1
+            /// to 256 bytes without control characters. Default: none.
             ///
             /// It is part of each token, so it costs no request.
-            /// [`Holder::payload`](crate::inspect::Holder::payload) returns it. It stays the same while the
-            /// lock is held. Keep data that changes under a key of your own.
+            /// [`Holder::payload`](crate::inspect::Holder::payload) returns it. It stays the same
+            /// while the lock is held. Keep data that changes under a key of your own.
             #[must_use]
             pub fn payload(mut self, text: impl Into<String>) -> Self {
                 self $(.$options)* .payload = Some(text.into());
@@ -216,19 +222,19 @@ macro_rules! option_methods {
             }
 
             /// A function that is called when a guard is lost, right after
-            /// [`Guard::lost`](crate::Guard::lost) completes. It is called once for each lost guard, and not
-            /// when a guard is released.
+            /// [`Guard::lost`](crate::Guard::lost) completes. It is called once for each lost
+            /// guard, and not when a guard is released.
             ///
-            /// **It must not block.** It runs in the background, and the functions of other guards wait for
-            /// it.
+            /// **It must not block.** It runs in the background, and the functions of other guards
+            /// wait for it.
             #[must_use]
             pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
                 self $(.$options)* .on_lost = Some($crate::options::OnLost::new(function));
                 self
             }
 
-            /// Whether guards renew themselves in the background, each time a third of the expiry has passed.
-            /// Default: on. If off, a guard lasts for its expiry unless the caller
+            /// Whether guards renew themselves in the background, each time a third of the expiry
+            /// has passed. Default: on. If off, a guard lasts for its expiry unless the caller
             /// [extends](crate::Guard::extend) it, as in Go's redsync.
             #[must_use]
             pub fn renew(mut self, renew: bool) -> Self {
@@ -240,19 +246,19 @@ macro_rules! option_methods {
         /// # Rare lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
         impl $(<$parameter>)? $carrier {
-            /// How much longer than its expiry a lock stays closed if its holder **loses** it: through a
-            /// crash, a suspended machine or a broken network. Default: 0. The lock also stays closed for
-            /// this long after a `run` whose future was dropped. After any other release, the next client
-            /// gets the lock at once.
+            /// How much longer than its expiry a lock stays closed if its holder **loses** it:
+            /// through a crash, a suspended machine or a broken network. Default: 0. The lock also
+            /// stays closed for this long after a `run` whose future was dropped. After any other
+            /// release, the next client gets the lock at once.
             ///
-            /// Use it if the lock protects something that cannot compare [fences](crate::Fence): mail, a
-            /// printer, another company's interface. Requests that a lost holder has sent then have this time
-            /// to arrive, or to time out. Choose more than the longest timeout of such a request. **Do not**
-            /// use it in place of fences where the resource can compare them: a process may be paused for
-            /// longer than any delay.
+            /// Use it if the lock protects something that cannot compare [fences](crate::Fence):
+            /// mail, a printer, another company's interface. Requests that a lost holder has sent
+            /// then have this time to arrive, or to time out. Choose more than the longest timeout
+            /// of such a request. **Do not** use it in place of fences where the resource can
+            /// compare them: a process may be paused for longer than any delay.
             ///
-            /// The nodes keep each lease for the expiry plus the delay, and the client trusts it for the
-            /// expiry only. So after each crash, waiters also wait for the delay.
+            /// The nodes keep each lease for the expiry plus the delay, and the client trusts it
+            /// for the expiry only. So after each crash, waiters also wait for the delay.
             /// [`max_expiry`](crate::Builder::max_expiry) must be at least the sum of both.
             #[must_use]
             pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
@@ -260,13 +266,13 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a release frees the lock instead of handing it to the next waiter in the queue.
-            /// Default: off.
+            /// Whether a release frees the lock instead of handing it to the next waiter in the
+            /// queue. Default: off.
             ///
-            /// With hand-over, a busy lock is never free. Programs that poll for it, as other libraries do,
-            /// may then never get it. Set this in all redsync clients of a lock that such programs share. A
-            /// release then only notifies the next waiter, and the lock goes to the client whose request
-            /// arrives first.
+            /// With hand-over, a busy lock is never free. Programs that poll for it, as other
+            /// libraries do, may then never get it. Set this in all redsync clients of a lock that
+            /// such programs share. A release then only notifies the next waiter, and the lock goes
+            /// to the client whose request arrives first.
             #[must_use]
             pub fn barging(mut self, barging: bool) -> Self {
                 self $(.$options)* .succession = match barging {
@@ -276,53 +282,55 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a restarted node must wait before it votes, because it may have forgotten another
-            /// holder. It waits as long as the lock may stay closed, plus the drift allowance. That is the
-            /// longer of two times: the expiry plus the [`lock_delay`](Self::lock_delay), and
-            /// [`hold_at_least`](Self::hold_at_least).
+            /// Whether a restarted node must wait before it votes, because it may have forgotten
+            /// another holder. It waits as long as the lock may stay closed, plus the drift
+            /// allowance. That is the longer of two times: the expiry plus the
+            /// [`lock_delay`](Self::lock_delay), and [`hold_at_least`](Self::hold_at_least).
             ///
-            /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With one
-            /// independent server, only callers that were already waiting behind a holder hold back after a
-            /// restart; `false` turns that off too.
+            /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With
+            /// one independent server, only callers that were already waiting behind a holder hold
+            /// back after a restart; `false` turns that off too.
             ///
             /// The time depends on this client's options, unless
-            /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a lock should
-            /// use the same ones. Turn this off if the servers keep every write through a restart
-            /// (`appendfsync always`).
+            /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
+            /// lock should use the same ones. Turn this off if the servers keep every write through
+            /// a restart (`appendfsync always`).
             #[must_use]
             pub fn restart_guard(mut self, guard: bool) -> Self {
                 self $(.$options)* .restart_guard = Some(guard);
                 self
             }
 
-            /// Whether a waiter confirms a hand-over with the node before it treats the lock as acquired.
-            /// Default: off. It costs one round trip for each hand-over.
+            /// Whether a waiter confirms a hand-over with the node before it treats the lock as
+            /// acquired. Default: off. It costs one round trip for each hand-over.
             ///
-            /// A node announces a hand-over by a message. On a Redis server, other users may have the
-            /// permission to publish such messages. Turn this on if you do not trust them. Messages with a
-            /// fence more than a second ahead of the clock are always confirmed.
+            /// A node announces a hand-over by a message. On a Redis server, other users may have
+            /// the permission to publish such messages. Turn this on if you do not trust them.
+            /// Messages with a fence more than a second ahead of the clock are always confirmed.
             #[must_use]
             pub fn confirm_grants(mut self, confirm: bool) -> Self {
                 self $(.$options)* .confirm_grants = Some(confirm);
                 self
             }
 
-            /// How long nodes keep the counter of a lock's [fences](crate::Fence) after its last use: at
-            /// least 10 s, and at least the expiry. Default: 30 days. Locks without fences have no counter.
+            /// How long nodes keep the counter of a lock's [fences](crate::Fence) after its last
+            /// use: at least 10 s, and at least the expiry. Default: 30 days. Locks without fences
+            /// have no counter.
             ///
-            /// An expired counter restarts at the current time in microseconds. Fences then still grow, as
-            /// long as the clocks are accurate to a second. A counter is one small key on each node.
+            /// An expired counter restarts at the current time in microseconds. Fences then still
+            /// grow, as long as the clocks are accurate to a second. A counter is one small key on
+            /// each node.
             #[must_use]
             pub fn fence_retention(mut self, duration: std::time::Duration) -> Self {
                 self $(.$options)* .fence_retention = Some(duration);
                 self
             }
 
-            /// Whether a valid guard restores its lease on nodes that lost it or were unreachable. Default:
-            /// on, so that locks survive a rolling restart of the servers.
+            /// Whether a valid guard restores its lease on nodes that lost it or were unreachable.
+            /// Default: on, so that locks survive a rolling restart of the servers.
             ///
-            /// It does so only after a majority of nodes has confirmed its leases. So it never revives a lock
-            /// that is lost.
+            /// It does so only after a majority of nodes has confirmed its leases. So it never
+            /// revives a lock that is lost.
             ///
             /// Go's redsync: `WithSetNXOnExtend`.
             #[must_use]
@@ -331,21 +339,23 @@ macro_rules! option_methods {
                 self
             }
 
-            /// The fraction of the expiry that is allowed for clock drift: 0 or more, less than 1. Default:
-            /// 0.01. Another 2 ms are always added.
+            /// The fraction of the expiry that is allowed for clock drift: 0 or more, less than 1.
+            /// Default: 0.01. Another 2 ms are always added.
             ///
-            /// Go's redsync: `WithDriftFactor`, `SetDriftFactor`. Source: Redlock, "Safety arguments".
+            /// Go's redsync: `WithDriftFactor`, `SetDriftFactor`. Source: Redlock, "Safety
+            /// arguments".
             #[must_use]
             pub fn drift_factor(mut self, factor: f64) -> Self {
                 self $(.$options)* .drift_factor = Some(factor);
                 self
             }
 
-            /// The time-out of a request to a connected node, as a fraction of the expiry: more than 0, less
-            /// than 1. Default: 0.05. The time-out is clamped to between 50 ms and 2 s, and is never longer
-            /// than the expiry.
+            /// The time-out of a request to a connected node, as a fraction of the expiry: more
+            /// than 0, less than 1. Default: 0.05. The time-out is clamped to between 50 ms and
+            /// 2 s, and is never longer than the expiry.
             ///
-            /// On a busy machine, a lock with an expiry of a second or less may need a larger fraction.
+            /// On a busy machine, a lock with an expiry of a second or less may need a larger
+            /// fraction.
             ///
             /// Go's redsync: `WithTimeoutFactor`.
             #[must_use]
@@ -354,9 +364,9 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a call returns as soon as the result is certain, while slow nodes finish in the
-            /// background. Default: on. If off, a call waits for every node, up to its timeout. An error then
-            /// says what each node answered.
+            /// Whether a call returns as soon as the result is certain, while slow nodes finish in
+            /// the background. Default: on. If off, a call waits for every node, up to its timeout.
+            /// An error then says what each node answered.
             ///
             /// Go's redsync: `WithFailFast`.
             #[must_use]
@@ -365,18 +375,19 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Does nothing, because the client asks all nodes at once. Go's redsync: `WithShufflePools`.
+            /// Does nothing, because the client asks all nodes at once. Go's redsync:
+            /// `WithShufflePools`.
             #[doc(hidden)]
             #[must_use]
             pub fn shuffle_nodes(self, _shuffle: bool) -> Self {
                 self
             }
 
-            /// A function that makes the tokens, in place of [random ones](crate::Token::drawn). It is called
-            /// once for each attempt, and returns 1 to 512 bytes.
+            /// A function that makes the tokens, in place of [random ones](crate::Token::drawn). It
+            /// is called once for each attempt, and returns 1 to 512 bytes.
             ///
-            /// **It must never return the same text twice.** Nodes cannot distinguish two clients with the
-            /// same token, and grant the lock to both.
+            /// **It must never return the same text twice.** Nodes cannot distinguish two clients
+            /// with the same token, and grant the lock to both.
             ///
             /// Go's redsync: `WithGenValueFunc`. For its `WithValue`, see
             /// [`Mutex::adopt`](crate::Mutex::adopt).

@@ -1,8 +1,8 @@
 //! The client and its builder.
 //!
-//! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards share. The
-//! client's other methods, such as `mutex` and `inspect`, are defined next to the types that they return.
-//! `shutdown.rs` ends a client.
+//! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards
+//! share. The client's other methods, such as `mutex` and `inspect`, are defined next to the types
+//! that they return. `shutdown.rs` ends a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,12 +31,12 @@ use crate::tokens::this_process;
 /// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync:
 /// `Redsync`, `New`.
 ///
-/// Make one for the whole process and keep it. It is cheap to clone, and all clones share connections and
-/// background work. That work runs in the callers' tokio runtimes. Each runtime that has used the client
-/// renews all its guards.
+/// Make one for the whole process and keep it. It is cheap to clone, and all clones share
+/// connections and background work. That work runs in the callers' tokio runtimes. Each runtime
+/// that has used the client renews all its guards.
 ///
-/// **Do not** list a primary and its replicas as nodes. Nodes must not share data, because their votes must
-/// be independent.
+/// **Do not** list a primary and its replicas as nodes. Nodes must not share data, because their
+/// votes must be independent.
 #[derive(Clone)]
 pub struct Redsync {
     pub(crate) engine: Arc<Engine>,
@@ -45,8 +45,8 @@ pub struct Redsync {
 
 /// # Connecting
 impl Redsync {
-    /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks that a
-    /// majority answers, and that no server is listed twice.
+    /// Connects to the node with this URL, or to the nodes of an array or iterator of URLs. Checks
+    /// that a majority answers, and that no server is listed twice.
     ///
     /// | URL | node |
     /// | --- | --- |
@@ -58,9 +58,9 @@ impl Redsync {
     /// | `memory:` | a new store in this process |
     /// | `memory:NAME` | the store of this name in this process |
     ///
-    /// `RedisNode::open` describes users, passwords and parameters of server URLs. A file's path is taken
-    /// literally, without percent-decoding; see `SqliteNode::open`. Spaces, quotes and a byte order mark
-    /// around a URL are ignored.
+    /// `RedisNode::open` describes users, passwords and parameters of server URLs. A file's path is
+    /// taken literally, without percent-decoding; see `SqliteNode::open`. Spaces, quotes and a byte
+    /// order mark around a URL are ignored.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), redsync::Error> {
@@ -98,8 +98,8 @@ impl Redsync {
         }
     }
 
-    /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own type.
-    /// Go's redsync: `New(pools...)`.
+    /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own
+    /// type. Go's redsync: `New(pools...)`.
     ///
     /// It connects to no node; [`check_nodes`](Redsync::check_nodes) does.
     ///
@@ -114,22 +114,23 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`] if there are no nodes. [`Error::DuplicateNode`] if two have the same name.
+    /// [`Error::InvalidOption`] if there are no nodes. [`Error::DuplicateNode`] if two have the
+    /// same name.
     pub fn new(nodes: impl IntoNodes) -> Result<Self, Error> {
         Self::builder().nodes(nodes).build()
     }
 
     /// Connects to the nodes. Checks that a majority answers, and that no server is listed twice.
     ///
-    /// A hung node delays this only a little: twice as long as the others took, between 8 and 250 ms. Such a
-    /// node votes as soon as it has identified itself, unless it turns out to be the same server as another
-    /// node. In that case, [`health_warnings`](Self::health_warnings) and the event `node is listed twice`
-    /// report it.
+    /// A hung node delays this only a little: twice as long as the others took, between 8 and
+    /// 250 ms. Such a node votes as soon as it has identified itself, unless it turns out to be the
+    /// same server as another node. In that case, [`health_warnings`](Self::health_warnings) and
+    /// the event `node is listed twice` report it.
     ///
     /// # Errors
     ///
-    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] unless a majority connects and then answers within a
-    /// second.
+    /// [`Error::DuplicateNode`], or [`Error::NoQuorum`] unless a majority connects and then answers
+    /// within a second.
     ///
     /// # Cancel safety
     ///
@@ -137,24 +138,39 @@ impl Redsync {
     pub async fn check_nodes(&self) -> Result<(), Error> {
         let began = self.engine.begin_call()?;
         let (engine, majority) = (&self.engine, self.engine.quorum.majority());
-        engine.identities.iter().for_each(|identities| identities.suspend_unknown());
+        engine
+            .identities
+            .iter()
+            .for_each(|identities| identities.suspend_unknown());
         engine.connect(None).await;
         let identify = |node: Arc<dyn Node>| async move { node.identity().await };
-        let mut replies =
-            engine.broadcast(RequestKind::Look, engine.everyone(), Self::QUERY_TIMEOUT, identify);
+        let mut replies = engine.broadcast(
+            RequestKind::Look,
+            engine.everyone(),
+            Self::QUERY_TIMEOUT,
+            identify,
+        );
         let (mut known, mut errors, mut end) = (0, Vec::new(), None);
-        while let Some((index, reply)) = until(&*engine.clock, end, replies.next()).await.flatten() {
-            let Ok(identity) = reply.map_err(|error| errors.push(error)) else { continue };
+        while let Some((index, reply)) = until(&*engine.clock, end, replies.next()).await.flatten()
+        {
+            let Ok(identity) = reply.map_err(|error| errors.push(error)) else {
+                continue;
+            };
             if let Some(identities) = &engine.identities
                 && let Some(other) = identities.set_identity(index, identity)
             {
-                let (first, second) = (identities.name(index.min(other)), identities.name(index.max(other)));
+                let (first, second) = (
+                    identities.name(index.min(other)),
+                    identities.name(index.max(other)),
+                );
                 return Err(Error::DuplicateNode { first, second });
             }
             known += 1;
             if known == majority {
                 let now = engine.clock.now();
-                let grace = now.saturating_since(began).saturating_mul(Self::IDENTIFY_GRACE_FACTOR);
+                let grace = now
+                    .saturating_since(began)
+                    .saturating_mul(Self::IDENTIFY_GRACE_FACTOR);
                 end = Some(now + grace.clamp(Self::MIN_IDENTIFY_GRACE, Self::MAX_IDENTIFY_GRACE));
             }
         }
@@ -169,8 +185,8 @@ impl Redsync {
     /// The time-out of a read-only request, such as those of `inspect` and `list`.
     pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Once a majority has identified itself, the other nodes get this multiple of the time that it took,
-    /// within the bounds below. Healthy nodes usually have similar latencies.
+    /// Once a majority has identified itself, the other nodes get this multiple of the time that it
+    /// took, within the bounds below. Healthy nodes usually have similar latencies.
     const IDENTIFY_GRACE_FACTOR: u32 = 2;
     const MIN_IDENTIFY_GRACE: Duration = Duration::from_millis(8);
     const MAX_IDENTIFY_GRACE: Duration = Duration::from_millis(250);
@@ -186,8 +202,12 @@ impl Redsync {
         &self,
         request: impl Fn(Arc<dyn Node>) -> F,
     ) -> Vec<Returned<T>> {
-        let mut pending =
-            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), Self::QUERY_TIMEOUT, request);
+        let mut pending = self.engine.broadcast(
+            RequestKind::Look,
+            self.engine.everyone(),
+            Self::QUERY_TIMEOUT,
+            request,
+        );
         let mut replies: Vec<(usize, Returned<T>)> = Vec::with_capacity(self.engine.quorum.nodes());
         while let Some(reply) = pending.next().await {
             replies.push(reply);
@@ -199,11 +219,14 @@ impl Redsync {
 
 impl fmt::Debug for Redsync {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Redsync").field("nodes", &self.engine.nodes).finish_non_exhaustive()
+        f.debug_struct("Redsync")
+            .field("nodes", &self.engine.nodes)
+            .finish_non_exhaustive()
     }
 }
 
-/// Builds a [`Redsync`] from nodes, a clock and options for all locks: what [`Redsync::builder`] returns.
+/// Builds a [`Redsync`] from nodes, a clock and options for all locks: what [`Redsync::builder`]
+/// returns.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -248,13 +271,15 @@ impl fmt::Debug for NodeSource {
 impl Builder {
     /// Adds the nodes with these URLs; see [`Redsync::connect`].
     pub fn urls<U>(mut self, urls: impl IntoUrls<U>) -> Self {
-        self.nodes.extend(urls.into_urls().into_iter().map(NodeSource::Url));
+        self.nodes
+            .extend(urls.into_urls().into_iter().map(NodeSource::Url));
         self
     }
 
     /// Adds a node, or an array or `Vec` of nodes. Call it again for nodes of another type.
     pub fn nodes(mut self, nodes: impl IntoNodes) -> Self {
-        self.nodes.extend(nodes.into_nodes().into_iter().map(NodeSource::Node));
+        self.nodes
+            .extend(nodes.into_nodes().into_iter().map(NodeSource::Node));
         self
     }
 
@@ -273,8 +298,8 @@ impl Builder {
         Ok(redsync)
     }
 
-    /// Makes the system clock the default even if the caller's runtime has paused time, because another
-    /// runtime does the work.
+    /// Makes the system clock the default even if the caller's runtime has paused time, because
+    /// another runtime does the work.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_another_runtime(mut self) -> Self {
         self.clock.get_or_insert_with(|| Arc::new(SystemClock));
@@ -286,7 +311,8 @@ impl Builder {
     /// # Errors
     ///
     /// * [`Error::InvalidUrl`].
-    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong option, owner label or prefix.
+    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong option, owner label or
+    ///   prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
         let paused = paused_clock(&self.nodes, self.clock.is_none());
@@ -300,15 +326,23 @@ impl Builder {
         for source in self.nodes {
             let node = match source {
                 #[cfg(feature = "redis")]
-                NodeSource::Url(url) if self.credentials.is_some() && node::names_a_server(&url) => {
-                    Arc::new(node::redis::RedisNode::open_with(&url, self.credentials.as_ref())?)
+                NodeSource::Url(url)
+                    if self.credentials.is_some() && node::names_a_server(&url) =>
+                {
+                    Arc::new(node::redis::RedisNode::open_with(
+                        &url,
+                        self.credentials.as_ref(),
+                    )?)
                 }
                 NodeSource::Url(url) => node::open(&url, &clock)?,
                 NodeSource::Node(node) => node,
             };
             let name = node.to_string();
             if nodes.iter().any(|other| other.to_string() == name) {
-                return Err(Error::DuplicateNode { first: name.clone(), second: name });
+                return Err(Error::DuplicateNode {
+                    first: name.clone(),
+                    second: name,
+                });
             }
             nodes.push(match &prefix {
                 Some(prefix) => Arc::new(Prefixed::new(node, prefix.clone())),
@@ -316,7 +350,9 @@ impl Builder {
             });
         }
         let quorum = Quorum::of(nodes.len())?;
-        let owner = self.owner.map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
+        let owner = self
+            .owner
+            .map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
         let identities = (quorum.nodes() > 1).then(|| Arc::new(Identities::of(&nodes)));
         if let Some(identities) = &identities {
             for (index, node) in nodes.iter_mut().enumerate() {
@@ -326,13 +362,18 @@ impl Builder {
         let (nodes, tasks) = (nodes.into_boxed_slice(), TaskTracker::new());
         let renewer = Renewer::new(Arc::clone(&clock));
         let may_fail_over = nodes.iter().any(|node| node.may_fail_over());
-        let max_expiry = self.max_expiry.or(may_fail_over.then_some(Self::DEFAULT_MAX_EXPIRY));
+        let max_expiry = self
+            .max_expiry
+            .or(may_fail_over.then_some(Self::DEFAULT_MAX_EXPIRY));
         let restart_guard = self.options.restart_guard.or(self.restart_guard);
-        let options = LockOptions { expiry: self.expiry.unwrap_or(self.options.expiry), ..self.options };
+        let options = LockOptions {
+            expiry: self.expiry.unwrap_or(self.options.expiry),
+            ..self.options
+        };
         let defaults = Defaults {
             options,
-            // With one independent node there is no quorum to protect, and each restart of it would delay all
-            // locks.
+            // With one independent node there is no quorum to protect, and each restart of it would
+            // delay all locks.
             restart_guard: restart_guard.or((quorum.nodes() > 1 || may_fail_over).then_some(true)),
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
@@ -359,14 +400,17 @@ impl Builder {
             is_described,
         };
         let engine = Arc::new(engine);
-        Ok(Redsync { waiters: Waiters::new(Arc::clone(&engine)), engine })
+        Ok(Redsync {
+            waiters: Waiters::new(Arc::clone(&engine)),
+            engine,
+        })
     }
 }
 
 /// # Options
 impl Builder {
-    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of that in
-    /// [`lock_options`](Self::lock_options). Default: 8 s.
+    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of
+    /// that in [`lock_options`](Self::lock_options). Default: 8 s.
     pub fn expiry(mut self, expiry: Duration) -> Self {
         self.expiry = Some(expiry);
         self
@@ -381,13 +425,13 @@ impl Builder {
 
     /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
     ///
-    /// Use it to keep locks apart from other data, or several environments apart on one server. A lock's key
-    /// is the prefix and then its name, with nothing between them. So another library, or a client without a
-    /// prefix, shares the lock under that whole name.
+    /// Use it to keep locks apart from other data, or several environments apart on one server. A
+    /// lock's key is the prefix and then its name, with nothing between them. So another library,
+    /// or a client without a prefix, shares the lock under that whole name.
     ///
     /// Names in this API never include the prefix: not those that you pass, nor those in guards,
-    /// [leases](crate::Lease), listings, errors and events. So a client needs the same prefix to adopt a
-    /// lease. [`Redsync::list`] shows only the locks with the prefix.
+    /// [leases](crate::Lease), listings, errors and events. So a client needs the same prefix to
+    /// adopt a lease. [`Redsync::list`] shows only the locks with the prefix.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -420,21 +464,21 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also limits a
-    /// campaign or a leader, unless the election sets its own.
+    /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also
+    /// limits a campaign or a leader, unless the election sets its own.
     pub fn lock_options(mut self, options: LockOptions) -> Self {
         self.options = options;
         self
     }
 
     /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls),
-    /// overriding those in the URLs. Use it for passwords that rotate, and for access tokens of a cloud's
-    /// identity service. Sentinels keep the login of the URL.
+    /// overriding those in the URLs. Use it for passwords that rotate, and for access tokens of a
+    /// cloud's identity service. Sentinels keep the login of the URL.
     ///
-    /// `credentials` receives the node's name, as messages show it. The client calls it for each new
-    /// connection, and once a second for each open one, which logs in again when the result changes. So
-    /// return a cached token until it is about to expire. If the function fails, or the server refuses its
-    /// result, the client goes on with the credentials that worked last.
+    /// `credentials` receives the node's name, as messages show it. The client calls it for each
+    /// new connection, and once a second for each open one, which logs in again when the result
+    /// changes. So return a cached token until it is about to expire. If the function fails, or the
+    /// server refuses its result, the client goes on with the credentials that worked last.
     ///
     /// ```no_run
     /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
@@ -450,9 +494,14 @@ impl Builder {
     /// # Ok(()) }
     /// ```
     #[cfg(feature = "redis")]
-    pub fn credentials<F>(mut self, credentials: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    pub fn credentials<F>(
+        mut self,
+        credentials: impl Fn(String) -> F + Send + Sync + 'static,
+    ) -> Self
     where
-        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>>
+            + Send
+            + 'static,
     {
         self.credentials = Some(CredentialsFn::new(credentials));
         self
@@ -461,12 +510,13 @@ impl Builder {
 
 /// # Rare options
 impl Builder {
-    /// The longest expiry that any client of these locks uses. Set it to the same value in all clients.
-    /// Default: 10 s if a node can fail over, as with Sentinel, and otherwise the expiry of each lock.
+    /// The longest expiry that any client of these locks uses. Set it to the same value in all
+    /// clients. Default: 10 s if a node can fail over, as with Sentinel, and otherwise the expiry
+    /// of each lock.
     ///
-    /// After a failover or a restart, a server may have forgotten another holder. So its votes do not count
-    /// for `max_expiry`, plus the time for which a former primary may still grant locks. While the restart
-    /// guard is on, a longer expiry is an error.
+    /// After a failover or a restart, a server may have forgotten another holder. So its votes do
+    /// not count for `max_expiry`, plus the time for which a former primary may still grant locks.
+    /// While the restart guard is on, a longer expiry is an error.
     pub fn max_expiry(mut self, expiry: Duration) -> Self {
         self.max_expiry = Some(expiry);
         self
@@ -475,37 +525,39 @@ impl Builder {
     /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
     pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
 
-    /// Whether restarted nodes must wait before they vote, for locks that do not set this option themselves;
-    /// see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with several nodes, and if a
-    /// node can fail over.
+    /// Whether restarted nodes must wait before they vote, for locks that do not set this option
+    /// themselves; see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with
+    /// several nodes, and if a node can fail over.
     pub fn restart_guard(mut self, guard: bool) -> Self {
         self.restart_guard = Some(guard);
         self
     }
 
-    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option themselves;
-    /// see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
+    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option
+    /// themselves; see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
     pub fn confirm_grants(mut self, confirm: bool) -> Self {
         self.confirm_grants = confirm;
         self
     }
 
-    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are for
-    /// tests.
+    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are
+    /// for tests.
     ///
-    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page has the
-    /// details.
+    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page
+    /// has the details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
     }
 }
 
-/// Returns tokio's clock if the client must follow paused time. That needs private in-memory nodes: a server,
-/// or a named store that other tests may share, would disagree with the client about the time.
+/// Returns tokio's clock if the client must follow paused time. That needs private in-memory nodes:
+/// a server, or a named store that other tests may share, would disagree with the client about the
+/// time.
 ///
-/// The first client of a node decides for all later ones, because clients on different clocks could both hold
-/// a lock. It chooses paused time if it `may_pause` and the time of the caller's runtime is paused.
+/// The first client of a node decides for all later ones, because clients on different clocks could
+/// both hold a lock. It chooses paused time if it `may_pause` and the time of the caller's runtime
+/// is paused.
 fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
     let (mut choices, mut are_private) = (Vec::new(), true);
     for source in nodes {
@@ -522,6 +574,8 @@ fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
         Some(chosen) => chosen.clone(),
         None => (may_pause && TokioClock::is_paused()).then(TokioClock::new),
     };
-    choices.iter().for_each(|choice| _ = choice.set(clock.clone()));
+    choices
+        .iter()
+        .for_each(|choice| _ = choice.set(clock.clone()));
     clock
 }

@@ -1,7 +1,7 @@
 //! A lock's validated options.
 //!
-//! `Settings` combines a lock's options with the client's `Defaults`, once for each call. `AttemptConfig`
-//! adds the token and the proposed fence of one attempt.
+//! `Settings` combines a lock's options with the client's `Defaults`, once for each call.
+//! `AttemptConfig` adds the token and the proposed fence of one attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::node::prefixed::Prefix;
 use crate::options::{LockOptions, TokenFn};
 use crate::protocol::leases::LeaseTerm;
 use crate::protocol::{
-    Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload, Proposal,
-    Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
+    Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload,
+    Proposal, Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
 };
 use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{WaitLimit, WaitMode};
@@ -26,8 +26,8 @@ pub(crate) struct Settings {
     pub(crate) options: LockOptions,
     pub(crate) is_fenced: bool,
     pub(crate) is_shared: bool,
-    /// A second lease that is extended together with the lock: a semaphore's capacity lease. Replies for it
-    /// are ignored.
+    /// A second lease that is extended together with the lock: a semaphore's capacity lease.
+    /// Replies for it are ignored.
     pub(crate) companion: Option<Claim>,
     pub(crate) queue_role: QueueRole,
     /// How long a waiter without a deadline keeps trying while no quorum is reachable.
@@ -76,7 +76,10 @@ impl Settings {
             witness: choice.is_none().then(CallWitness::default),
             max_expiry,
             timing,
-            owner: options.owner.as_ref().map_or_else(|| Ok(defaults.owner.clone()), OwnerLabel::new)?,
+            owner: options
+                .owner
+                .as_ref()
+                .map_or_else(|| Ok(defaults.owner.clone()), OwnerLabel::new)?,
             payload: options.payload.as_ref().map(Payload::new).transpose()?,
             options,
         })
@@ -84,11 +87,14 @@ impl Settings {
 
     /// The same settings for the lock called `name`.
     pub(crate) fn named(&self, name: LockName) -> Arc<Self> {
-        Arc::new(Self { name, ..self.clone() })
+        Arc::new(Self {
+            name,
+            ..self.clone()
+        })
     }
 
-    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. `wall_micros` becomes
-    /// the token's timestamp.
+    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. `wall_micros`
+    /// becomes the token's timestamp.
     ///
     /// SAFETY RULE (protocol §3): a token belongs to one attempt; each call draws a new one.
     pub(crate) fn config(
@@ -98,14 +104,20 @@ impl Settings {
     ) -> Result<AttemptConfig, Error> {
         let token = match &self.options.token_fn {
             None => {
-                let draw = if self.is_shared { drawn_reader_token } else { drawn_token };
+                let draw = if self.is_shared {
+                    drawn_reader_token
+                } else {
+                    drawn_token
+                };
                 let token = draw(&self.owner, wall_micros / 1_000, self.options.renew);
-                self.payload.as_ref().map_or_else(|| token.clone(), |payload| token.with_payload(payload))
+                self.payload
+                    .as_ref()
+                    .map_or_else(|| token.clone(), |payload| token.with_payload(payload))
             }
             Some(TokenFn(function)) => Token::from_text(function())?,
         };
-        // SAFETY RULE (protocol §14): nodes recognise a reader by its token alone, so the token must match
-        // the kind of lock.
+        // SAFETY RULE (protocol §14): nodes recognise a reader by its token alone, so the token
+        // must match the kind of lock.
         if token.is_shared() != self.is_shared {
             let reason = match self.is_shared {
                 true => "a reader's must be made by `node::drawn_reader_token`",
@@ -117,13 +129,26 @@ impl Settings {
         Ok(self.config_for(token, fence))
     }
 
-    /// The configuration for a given `token`, which already holds the lock or will request it with `fence`.
-    pub(crate) fn config_for(self: &Arc<Self>, token: Token, fence: Option<Fence>) -> AttemptConfig {
+    /// The configuration for a given `token`, which already holds the lock or will request it with
+    /// `fence`.
+    pub(crate) fn config_for(
+        self: &Arc<Self>,
+        token: Token,
+        fence: Option<Fence>,
+    ) -> AttemptConfig {
         let mut claim = Claim::new(self.name.clone(), token, self.timing.lease);
         claim.trusts_pause = self.max_expiry.is_some();
-        let retention = self.options.fence_retention.unwrap_or(Proposal::DEFAULT_RETENTION);
-        claim.fence = fence.map(|fence| Proposal::new(fence, retention.max(claim.expiry.as_duration())));
-        AttemptConfig { settings: Arc::clone(self), claim, timing: self.timing }
+        let retention = self
+            .options
+            .fence_retention
+            .unwrap_or(Proposal::DEFAULT_RETENTION);
+        claim.fence =
+            fence.map(|fence| Proposal::new(fence, retention.max(claim.expiry.as_duration())));
+        AttemptConfig {
+            settings: Arc::clone(self),
+            claim,
+            timing: self.timing,
+        }
     }
 
     pub(crate) const fn expiry(&self) -> Duration {
@@ -135,12 +160,14 @@ impl Settings {
     }
 }
 
-/// What a lock is to the call that waits for it. This decides when the caller leaves an overloaded queue.
+/// What a lock is to the call that waits for it. This decides when the caller leaves an overloaded
+/// queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueRole {
     /// The caller's only lock, or its last one.
     Last,
-    /// The caller needs time for another lock afterwards: a semaphore's door, or an early lock of `lock_all`.
+    /// The caller needs time for another lock afterwards: a semaphore's door, or an early lock of
+    /// `lock_all`.
     BeforeAnotherLock,
     /// A semaphore's slot. Only the door's holder waits for it, so its queue is never overloaded.
     Slot,
@@ -158,11 +185,18 @@ impl AttemptConfig {
     /// The same configuration with another expiry.
     pub(crate) fn retimed(&self, expiry: Expiry) -> Result<Self, Error> {
         let timing = Timing::of(expiry, self.options(), self.settings.max_expiry)?;
-        let mut claim = Claim { expiry: timing.lease, ..self.claim.clone() };
+        let mut claim = Claim {
+            expiry: timing.lease,
+            ..self.claim.clone()
+        };
         if let Some(proposal) = &mut claim.fence {
             proposal.retention = proposal.retention.max(timing.lease.as_duration());
         }
-        Ok(Self { settings: Arc::clone(&self.settings), claim, timing })
+        Ok(Self {
+            settings: Arc::clone(&self.settings),
+            claim,
+            timing,
+        })
     }
 
     pub(crate) fn options(&self) -> &LockOptions {
@@ -175,7 +209,10 @@ impl AttemptConfig {
     }
 
     pub(crate) fn term(&self) -> LeaseTerm {
-        LeaseTerm { expiry: self.timing.lease.as_duration(), trusted: self.trusted() }
+        LeaseTerm {
+            expiry: self.timing.lease.as_duration(),
+            trusted: self.trusted(),
+        }
     }
 }
 
@@ -192,41 +229,64 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// SAFETY RULE (protocol §10): no lease is longer than the restart guard of other clients assumes.
-    fn of(expiry: Expiry, options: &LockOptions, max_expiry: Option<Expiry>) -> Result<Self, InvalidOption> {
+    /// SAFETY RULE (protocol §10): no lease is longer than the restart guard of other clients
+    /// assumes.
+    fn of(
+        expiry: Expiry,
+        options: &LockOptions,
+        max_expiry: Option<Expiry>,
+    ) -> Result<Self, InvalidOption> {
         let lock_delay = options.lock_delay.unwrap_or_default();
-        let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay))
-            .map_err(|_| InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms"))?;
+        let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay)).map_err(|_| {
+            InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms")
+        })?;
         if let Some(most) = max_expiry.filter(|most| lease > *most) {
-            let with_delay = if lock_delay.is_zero() { "" } else { " with lock_delay" };
+            let with_delay = if lock_delay.is_zero() {
+                ""
+            } else {
+                " with lock_delay"
+            };
             let reason = format!(
                 "{lease}{with_delay} is longer than max_expiry, {most}: after a failover, nodes wait only for that long; \
                  renewed guards need no long expiry"
             );
             return Err(InvalidOption::new("expiry", reason));
         }
-        let factor = options.timeout_factor.map_or(Ok(TimeoutFactor::default()), TimeoutFactor::new)?;
+        let factor = options
+            .timeout_factor
+            .map_or(Ok(TimeoutFactor::default()), TimeoutFactor::new)?;
         let timeout = RequestTimeout::of(expiry, factor).as_duration();
-        Ok(Self { expiry, lease, drift: options.drift(expiry)?, timeout })
+        Ok(Self {
+            expiry,
+            lease,
+            drift: options.drift(expiry)?,
+            timeout,
+        })
     }
 }
 
 impl LockOptions {
-    /// An expired fence counter restarts at the current time. Clocks may differ by a second, so this leaves a
-    /// margin.
+    /// An expired fence counter restarts at the current time. Clocks may differ by a second, so
+    /// this leaves a margin.
     const MIN_RETENTION: Duration = Duration::from_secs(10);
 
     fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
-        Drift::of(expiry, self.drift_factor.map_or(Ok(DriftFactor::default()), DriftFactor::new)?)
+        Drift::of(
+            expiry,
+            self.drift_factor
+                .map_or(Ok(DriftFactor::default()), DriftFactor::new)?,
+        )
     }
 
-    /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have forgotten
-    /// has expired. This assumes that the other clients use the same options.
+    /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have
+    /// forgotten has expired. This assumes that the other clients use the same options.
     fn quarantine(&self, timing: Timing, max_expiry: Option<Expiry>) -> Quarantine {
         let lease = max_expiry.unwrap_or(timing.lease);
         let hold = self.hold_at_least.and_then(|hold| Expiry::new(hold).ok());
         let longest = hold.map_or(lease, |hold| hold.max(lease));
-        let drift = (longest != timing.expiry).then(|| self.drift(longest).ok()).flatten();
+        let drift = (longest != timing.expiry)
+            .then(|| self.drift(longest).ok())
+            .flatten();
         Quarantine::of(longest, drift.unwrap_or(timing.drift))
     }
 
@@ -239,15 +299,21 @@ impl LockOptions {
                     "{most:?} is shorter than the expiry, {expiry}; the first lease lasts as long as that"
                 ),
             ),
-            (Some(most), Some(least), _) if least > most => {
-                ("hold_at_least", format!("{least:?} is longer than max_hold, {most:?}"))
-            }
-            (_, Some(least), _) if least > Expiry::MAX.as_duration() => {
-                ("hold_at_least", format!("{} s is longer than the longest expiry, 2^53 ms", least.as_secs()))
-            }
-            (.., Some(kept)) if kept < Self::MIN_RETENTION.max(expiry.as_duration()) => {
-                ("fence_retention", format!("{kept:?} is shorter than the expiry, {expiry}, or than 10 s"))
-            }
+            (Some(most), Some(least), _) if least > most => (
+                "hold_at_least",
+                format!("{least:?} is longer than max_hold, {most:?}"),
+            ),
+            (_, Some(least), _) if least > Expiry::MAX.as_duration() => (
+                "hold_at_least",
+                format!(
+                    "{} s is longer than the longest expiry, 2^53 ms",
+                    least.as_secs()
+                ),
+            ),
+            (.., Some(kept)) if kept < Self::MIN_RETENTION.max(expiry.as_duration()) => (
+                "fence_retention",
+                format!("{kept:?} is shorter than the expiry, {expiry}, or than 10 s"),
+            ),
             _ => return Ok(()),
         };
         Err(InvalidOption::new(option, reason))
@@ -269,17 +335,20 @@ pub(crate) struct Defaults {
 }
 
 impl Defaults {
-    /// Fails if no lock could use the default options. Only a lock can tell whether they fit `max_expiry`.
+    /// Fails if no lock could use the default options. Only a lock can tell whether they fit
+    /// `max_expiry`.
     pub(crate) fn check_options(&self) -> Result<(), InvalidOption> {
         let timing = Timing::of(Expiry::new(self.options.expiry)?, &self.options, None)?;
         self.options.wait.checked()?;
         self.options.check_times(timing.expiry)
     }
 
-    /// Fails if prefix and name together are not a valid key. Callers check this before they send any
-    /// request.
+    /// Fails if prefix and name together are not a valid key. Callers check this before they send
+    /// any request.
     #[inline]
     pub(crate) fn check_name(&self, name: &LockName) -> Result<(), InvalidOption> {
-        self.prefix.as_ref().map_or(Ok(()), |prefix| prefix.key_of(name).map(drop))
+        self.prefix
+            .as_ref()
+            .map_or(Ok(()), |prefix| prefix.key_of(name).map(drop))
     }
 }

@@ -5,7 +5,8 @@ pub(crate) use std::sync::MutexGuard;
 use std::sync::{self, PoisonError};
 use std::task::Poll;
 
-/// A mutex that stays usable after a panic, because guards must still be released while a thread unwinds.
+/// A mutex that stays usable after a panic, because guards must still be released while a thread
+/// unwinds.
 ///
 /// So code that holds it must not panic while the protected value is inconsistent.
 #[derive(Debug, Default)]
@@ -30,10 +31,15 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Runs all futures concurrently. It polls them in the given order, so their first requests are sent in that
-/// order.
-pub(crate) async fn join_all<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
-    let mut running: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
+/// Runs all futures concurrently. It polls them in the given order, so their first requests are
+/// sent in that order.
+pub(crate) async fn join_all<T>(
+    futures: impl IntoIterator<Item = impl Future<Output = T>>,
+) -> Vec<T> {
+    let mut running: Vec<_> = futures
+        .into_iter()
+        .map(|future| (Box::pin(future), None))
+        .collect();
     poll_fn(|context| {
         let mut is_done = true;
         for (future, output) in running.iter_mut().filter(|(_, output)| output.is_none()) {
@@ -42,8 +48,15 @@ pub(crate) async fn join_all<T>(futures: impl IntoIterator<Item = impl Future<Ou
                 Poll::Pending => is_done = false,
             }
         }
-        if is_done { Poll::Ready(()) } else { Poll::Pending }
+        if is_done {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
-    running.into_iter().filter_map(|(_, output)| output).collect()
+    running
+        .into_iter()
+        .filter_map(|(_, output)| output)
+        .collect()
 }

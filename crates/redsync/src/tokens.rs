@@ -1,5 +1,5 @@
-//! Creates tokens and the default owner label. The protocol crate defines their format; this file supplies
-//! the random bytes, the host name and the process id.
+//! Creates tokens and the default owner label. The protocol crate defines their format; this file
+//! supplies the random bytes, the host name and the process id.
 
 use rand::Rng;
 
@@ -12,8 +12,8 @@ pub fn random_token(owner: &OwnerLabel) -> Token {
     Token::new(random_bytes(), owner)
 }
 
-/// Returns a new token that also contains the time of the request and whether the holder renews its lease.
-/// `unix_millis` counts from 1970. See [`Token::drawn`].
+/// Returns a new token that also contains the time of the request and whether the holder renews its
+/// lease. `unix_millis` counts from 1970. See [`Token::drawn`].
 pub fn drawn_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token {
     Token::drawn(random_bytes(), owner, unix_millis, renews)
 }
@@ -51,6 +51,10 @@ mod tests {
 
     #[test]
     fn the_label_of_this_process_ends_with_its_number() {
-        assert!(this_process().as_str().ends_with(&format!(":{}", std::process::id())));
+        assert!(
+            this_process()
+                .as_str()
+                .ends_with(&format!(":{}", std::process::id()))
+        );
     }
 }

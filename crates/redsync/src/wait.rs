@@ -23,23 +23,28 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers in the
-/// order of arrival, and a release hands the lock to the next one in one round trip.
+/// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers
+/// in the order of arrival, and a release hands the lock to the next one in one round trip.
 ///
-/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller try again and again
-/// instead, as Go's redsync and most other libraries do. A polling caller does not enter the queue. On a busy
-/// lock it may never succeed, because a release hands the lock to the next caller in the queue; see
-/// [`barging`](crate::Mutex::barging).
+/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller try again
+/// and again instead, as Go's redsync and most other libraries do. A polling caller does not enter
+/// the queue. On a busy lock it may never succeed, because a release hands the lock to the next
+/// caller in the queue; see [`barging`](crate::Mutex::barging).
 ///
-/// **While nodes are down.** A wait with a limit goes on until that limit. A wait without one gives up with
-/// [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for longer than the expiry.
+/// **While nodes are down.** A wait with a limit goes on until that limit. A wait without one gives
+/// up with [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for
+/// longer than the expiry.
 #[derive(Clone, Debug)]
 pub struct Wait {
     limit: WaitLimit,
     delay: Option<Delay>,
     has_whole_first_try: bool,
-    /// True if a job with a schedule has this from its client. Any wait that the program sets has false.
-    #[cfg_attr(not(feature = "schedule"), expect(dead_code, reason = "only a schedule's loop reads it"))]
+    /// True if a job with a schedule has this from its client. Any wait that the program sets has
+    /// false.
+    #[cfg_attr(
+        not(feature = "schedule"),
+        expect(dead_code, reason = "only a schedule's loop reads it")
+    )]
     pub(crate) is_client_default: bool,
 }
 
@@ -48,7 +53,8 @@ pub struct Wait {
 pub(crate) enum TryLimit {
     /// Only the time-outs of connections and requests apply.
     None,
-    /// The first try, in which a distant server may take a few round trips longer; see `engine::connect`.
+    /// The first try, in which a distant server may take a few round trips longer; see
+    /// `engine::connect`.
     First(Instant),
     Later(Instant),
 }
@@ -104,16 +110,16 @@ impl Wait {
         }
     }
 
-    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's redsync:
-    /// a context with a deadline.
+    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's
+    /// redsync: a context with a deadline.
     ///
-    /// The limit is a deadline, also while servers are silent. There are two exceptions, so that a short wait
-    /// still gets a free lock:
+    /// The limit is a deadline, also while servers are silent. There are two exceptions, so that a
+    /// short wait still gets a free lock:
     ///
     /// * A limit under 50 ms does not interrupt the first try, which is then as long as that of
     ///   [`try_lock`](crate::Mutex::try_lock).
-    /// * A distant server may finish the first try after the limit, as long as it keeps answering. Each
-    ///   answer may take four times its usual round trip, and at most a request's time-out.
+    /// * A distant server may finish the first try after the limit, as long as it keeps answering.
+    ///   Each answer may take four times its usual round trip, and at most a request's time-out.
     ///
     /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
@@ -125,8 +131,8 @@ impl Wait {
         }
     }
 
-    /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between them. Go's
-    /// redsync makes 32.
+    /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between
+    /// them. Go's redsync makes 32.
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
@@ -143,32 +149,49 @@ impl Wait {
     /// Go's redsync: `WithRetryDelay`, `SetRetryDelay`.
     #[must_use]
     pub fn retry_delay(self, delay: Duration) -> Self {
-        Self { delay: Some(Delay::Fixed(delay)), ..self }
+        Self {
+            delay: Some(Delay::Fixed(delay)),
+            ..self
+        }
     }
 
-    /// Polls with a pause that `function` chooses. It receives the number of tries made so far, from 1 on.
-    /// Pauses are clamped to 1 ms to 1 hour.
+    /// Polls with a pause that `function` chooses. It receives the number of tries made so far,
+    /// from 1 on. Pauses are clamped to 1 ms to 1 hour.
     ///
     /// Go's redsync: `WithRetryDelayFunc`, `SetRetryDelayFunc`, `DelayFunc`.
     #[must_use]
-    pub fn retry_delay_fn(self, function: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
-        Self { delay: Some(Delay::Function(RetryDelay::function(function))), ..self }
+    pub fn retry_delay_fn(
+        self,
+        function: impl Fn(u32) -> Duration + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            delay: Some(Delay::Function(RetryDelay::function(function))),
+            ..self
+        }
     }
 
     /// Does not let the limit interrupt the first try. The wait then gets every lock that
-    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's address. If
-    /// the servers are silent, it may end a few seconds late.
+    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's
+    /// address. If the servers are silent, it may end a few seconds late.
     #[must_use]
     pub fn with_whole_first_try(self) -> Self {
-        Self { has_whole_first_try: true, ..self }
+        Self {
+            has_whole_first_try: true,
+            ..self
+        }
     }
 
     /// Validates the limit and the retry delay, and decides between queueing and polling.
     pub(crate) fn checked(&self) -> Result<(WaitLimit, WaitMode), InvalidOption> {
         match self.limit {
-            WaitLimit::Tries(0) => return Err(InvalidOption::new("tries", "it is zero; the least is 1")),
+            WaitLimit::Tries(0) => {
+                return Err(InvalidOption::new("tries", "it is zero; the least is 1"));
+            }
             WaitLimit::UpTo(Duration::ZERO) => {
-                return Err(InvalidOption::new("wait", "it is zero; use try_lock to not wait at all"));
+                return Err(InvalidOption::new(
+                    "wait",
+                    "it is zero; use try_lock to not wait at all",
+                ));
             }
             WaitLimit::Tries(_) | WaitLimit::UpTo(_) | WaitLimit::Unbounded => {}
         }
@@ -196,7 +219,9 @@ impl Wait {
     /// The limit for the first try of a wait that started at `began`.
     pub(crate) fn first_try(&self, began: Instant) -> TryLimit {
         match self.limit {
-            WaitLimit::UpTo(limit) if limit >= RequestTimeout::LEAST && !self.has_whole_first_try => {
+            WaitLimit::UpTo(limit)
+                if limit >= RequestTimeout::LEAST && !self.has_whole_first_try =>
+            {
                 TryLimit::First(began + limit)
             }
             _ => TryLimit::None,
@@ -206,10 +231,17 @@ impl Wait {
 
 #[cfg(feature = "schedule")]
 impl Wait {
-    /// The wait of a job's loop while another machine runs the job. A client's default limit is meant for
-    /// request handlers, and would keep this machine from taking over.
+    /// The wait of a job's loop while another machine runs the job. A client's default limit is
+    /// meant for request handlers, and would keep this machine from taking over.
     pub(crate) fn for_standby(self) -> Self {
-        if self.is_client_default { Self { limit: WaitLimit::Unbounded, ..self } } else { self }
+        if self.is_client_default {
+            Self {
+                limit: WaitLimit::Unbounded,
+                ..self
+            }
+        } else {
+            self
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! The holder that one call has seen on a single server. If that server restarts, this call does not trust it
-//! for one expiry; the protocol's [`Witness`] has the rule (protocol §10).
+//! The holder that one call has seen on a single server. If that server restarts, this call does
+//! not trust it for one expiry; the protocol's [`Witness`] has the rule (protocol §10).
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,8 @@ use crate::node::{Holder, Node, Uptime};
 use crate::protocol::Witness;
 use crate::sync::Mutex;
 
-/// The witness of one call. All its tokens share it, and so do clones, such as those for a semaphore's slots.
+/// The witness of one call. All its tokens share it, and so do clones, such as those for a
+/// semaphore's slots.
 ///
 /// It is allocated on first use, because most calls find their lock free.
 #[derive(Debug, Default)]
@@ -16,7 +17,8 @@ pub(crate) struct CallWitness(OnceLock<Arc<Mutex<Witness>>>);
 impl CallWitness {
     /// Records that `node` has just named `holder`.
     pub(crate) fn saw(&self, holder: &Holder, node: &dyn Node) {
-        node.server_run().inspect(|run| self.shared().lock().saw(holder.token(), *run));
+        node.server_run()
+            .inspect(|run| self.shared().lock().saw(holder.token(), *run));
     }
 
     /// The uptime by which to judge a grant that `node` has just made.

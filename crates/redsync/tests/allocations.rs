@@ -1,10 +1,11 @@
 //! A lock must not become more expensive unnoticed. The number of allocations shows it.
 //!
-//! That number depends on the order in which replies come: a slow moment costs further requests, and a lucky
-//! one saves some. So `allocations.txt` has the median of many runs, and the test fails only if even the
-//! cheapest run costs more.
+//! That number depends on the order in which replies come: a slow moment costs further requests,
+//! and a lucky one saves some. So `allocations.txt` has the median of many runs, and the test fails
+//! only if even the cheapest run costs more.
 //!
-//! `REDSYNC_RENEW=1 scripts/test --test allocations`, on an idle machine, writes the present medians.
+//! `REDSYNC_RENEW=1 scripts/test --test allocations`, on an idle machine, writes the present
+//! medians.
 
 use std::fs;
 use std::path::Path;
@@ -37,9 +38,15 @@ fn a_lock_makes_no_more_allocations_than_before() {
     // All tasks of the client run on this thread.
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let [first, second, mutex] = ["contended", "contended", "name"].map(|name| {
-        runtime.block_on(Redsync::connect([server.url()])).unwrap().mutex(name).timeout_factor(0.5)
+        runtime
+            .block_on(Redsync::connect([server.url()]))
+            .unwrap()
+            .mutex(name)
+            .timeout_factor(0.5)
     });
-    let pair = allocations(&runtime, async || mutex.lock().await.unwrap().unlock().await.unwrap());
+    let pair = allocations(&runtime, async || {
+        mutex.lock().await.unwrap().unlock().await.unwrap()
+    });
     let hand_over = allocations(&runtime, async || {
         let held = first.lock().await.unwrap();
         let waiting = async {
@@ -53,16 +60,27 @@ fn a_lock_makes_no_more_allocations_than_before() {
     });
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/allocations.txt");
-    let measured = [("lock and unlock", pair), ("lock, hand over and unlock", hand_over)];
+    let measured = [
+        ("lock and unlock", pair),
+        ("lock, hand over and unlock", hand_over),
+    ];
     if std::env::var_os("REDSYNC_RENEW").is_some() {
-        fs::write(&path, measured.map(|(what, runs)| format!("{what}: {}\n", runs[RUNS / 2])).concat())
-            .unwrap();
+        fs::write(
+            &path,
+            measured
+                .map(|(what, runs)| format!("{what}: {}\n", runs[RUNS / 2]))
+                .concat(),
+        )
+        .unwrap();
     }
     let recorded = fs::read_to_string(&path).expect("REDSYNC_RENEW=1 writes the numbers");
     for (what, [least, ..]) in measured {
-        let line = recorded.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(": "));
-        let before: u64 =
-            line.and_then(|number| number.parse().ok()).expect("REDSYNC_RENEW=1 writes the numbers");
+        let line = recorded
+            .lines()
+            .find_map(|line| line.strip_prefix(what)?.strip_prefix(": "));
+        let before: u64 = line
+            .and_then(|number| number.parse().ok())
+            .expect("REDSYNC_RENEW=1 writes the numbers");
         assert!(
             least <= before + 1,
             "{what}: {least} allocations or more, and {before} before; {path:?} can be renewed"

@@ -17,13 +17,22 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn a_guard_is_at_risk_when_renewal_fails_and_half_of_the_expiry_is_left() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("report").expiry(6 * SECOND).lock().await.unwrap();
+    let guard = redsync
+        .mutex("report")
+        .expiry(6 * SECOND)
+        .lock()
+        .await
+        .unwrap();
     servers.iter().for_each(|server| server.pause());
 
     timeout(DEADLINE, guard.at_risk()).await.unwrap();
 
     assert!(guard.is_valid(), "the warning came too late");
-    assert!(guard.remaining() <= 3 * SECOND, "{:?} were left", guard.remaining());
+    assert!(
+        guard.remaining() <= 3 * SECOND,
+        "{:?} were left",
+        guard.remaining()
+    );
     servers.iter().for_each(|server| server.resume());
 }
 
@@ -31,13 +40,21 @@ async fn a_guard_is_at_risk_when_renewal_fails_and_half_of_the_expiry_is_left() 
 async fn a_guard_without_renewal_is_at_risk_at_half_of_its_expiry() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
-        let mutex = redsync.mutex("report").expiry(4 * SECOND).timeout_factor(0.5).renew(false);
+        let mutex = redsync
+            .mutex("report")
+            .expiry(4 * SECOND)
+            .timeout_factor(0.5)
+            .renew(false);
         let guard = mutex.lock().await.unwrap();
 
         guard.at_risk().await;
 
         let left = guard.remaining();
-        assert!(guard.is_valid() && left <= 2 * SECOND, "{}: {left:?} were left", stores.kind);
+        assert!(
+            guard.is_valid() && left <= 2 * SECOND,
+            "{}: {left:?} were left",
+            stores.kind
+        );
         guard.unlock().await.unwrap();
     }
 }
@@ -46,10 +63,16 @@ async fn a_guard_without_renewal_is_at_risk_at_half_of_its_expiry() {
 async fn a_guard_that_is_renewed_is_not_at_risk() {
     let clock = DrivenClock::new();
     let node = MemoryNode::with_clock(clock.clone());
-    let client = || Redsync::builder().clock(clock.clone()).nodes(node.clone()).build().unwrap();
+    let client = || {
+        Redsync::builder()
+            .clock(clock.clone())
+            .nodes(node.clone())
+            .build()
+            .unwrap()
+    };
     let (first, second) = (client(), client());
-    // A waiter's lease counts from its last request. So less than half of the expiry is left when the guard
-    // is first renewed.
+    // A waiter's lease counts from its last request. So less than half of the expiry is left when
+    // the guard is first renewed.
     let held = first.mutex("report").lock().await.unwrap();
     let waiting = tokio::spawn(async move { second.mutex("report").lock().await });
     settle().await;
@@ -83,8 +106,17 @@ async fn settle() {
 #[tokio::test]
 async fn a_guard_is_at_risk_after_its_last_renewal_under_a_maximum_hold() {
     let clock = DrivenClock::new();
-    let redsync = Redsync::builder().clock(clock.clone()).nodes(MemoryNode::with_clock(clock.clone()));
-    let guard = redsync.build().unwrap().mutex("report").max_hold(12 * SECOND).lock().await.unwrap();
+    let redsync = Redsync::builder()
+        .clock(clock.clone())
+        .nodes(MemoryNode::with_clock(clock.clone()));
+    let guard = redsync
+        .build()
+        .unwrap()
+        .mutex("report")
+        .max_hold(12 * SECOND)
+        .lock()
+        .await
+        .unwrap();
     let at_risk = tokio::spawn(guard.at_risk());
 
     while !at_risk.is_finished() {
@@ -93,5 +125,8 @@ async fn a_guard_is_at_risk_after_its_last_renewal_under_a_maximum_hold() {
     }
 
     let left = guard.remaining();
-    assert!(3 * SECOND < left && left <= 4 * SECOND, "{left:?} were left");
+    assert!(
+        3 * SECOND < left && left <= 4 * SECOND,
+        "{left:?} were left"
+    );
 }

@@ -1,4 +1,5 @@
-//! The requests of many callers travel together. Each gets its own answer, and none affects another.
+//! The requests of many callers travel together. Each gets its own answer, and none affects
+//! another.
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
@@ -6,8 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use redsync::node::{
-    Acquired, Claim, ClientId, Expiry, Extended, IfFree, Node, Place, Proposal, Released, Round, Succession,
-    Ticket, Uptime,
+    Acquired, Claim, ClientId, Expiry, Extended, IfFree, Node, Place, Proposal, Released, Round,
+    Succession, Ticket, Uptime,
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
@@ -20,7 +21,11 @@ const MANY: usize = 200;
 fn claim(number: usize) -> Claim {
     let (name, token) = (format!("lock {number}"), format!("token {number}"));
     let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
-    Claim::new(LockName::new(name).unwrap(), Token::from_text(token).unwrap(), expiry)
+    Claim::new(
+        LockName::new(name).unwrap(),
+        Token::from_text(token).unwrap(),
+        expiry,
+    )
 }
 
 fn fenced(number: usize) -> Claim {
@@ -45,7 +50,10 @@ fn at_once<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     numbers: impl IntoIterator<Item = usize>,
     request: impl Fn(usize) -> F,
 ) -> Vec<JoinHandle<T>> {
-    numbers.into_iter().map(|number| tokio::spawn(request(number))).collect()
+    numbers
+        .into_iter()
+        .map(|number| tokio::spawn(request(number)))
+        .collect()
 }
 
 async fn all<T>(handles: Vec<JoinHandle<T>>) -> Vec<T> {
@@ -73,20 +81,37 @@ async fn each_caller_gets_the_answer_that_it_would_get_alone() {
             (10, Ok(Acquired::Taken(holder))) => assert_eq!(holder.token(), "another"),
             (20, Err(fault)) => assert_eq!(fault.code(), Some("WRONGTYPE"), "{fault}"),
             (10 | 20, answer) => panic!("{number}: {answer:?}"),
-            (_, answer) => assert!(matches!(answer, Ok(Acquired::Granted(None))), "{number}: {answer:?}"),
+            (_, answer) => assert!(
+                matches!(answer, Ok(Acquired::Granted(None))),
+                "{number}: {answer:?}"
+            ),
         }
     }
     // Before Redis 7.0, each acquisition is a script.
-    let is_old = server.command(&["INFO", "server"]).text().contains("redis_version:6.");
-    assert!(is_old || server.command_count("evalsha") < 20, "they travelled alone");
+    let is_old = server
+        .command(&["INFO", "server"])
+        .text()
+        .contains("redis_version:6.");
+    assert!(
+        is_old || server.command_count("evalsha") < 20,
+        "they travelled alone"
+    );
 
     let extend = |number| {
         let node = Arc::clone(&node);
         async move { node.extend(&claim(number), IfFree::Leave).await }
     };
     let answers = all(at_once([10, 40, 41, 42, 43, 44, 45, 1_000], extend)).await;
-    assert!(matches!(answers[0], Ok(Extended::HeldByAnother(_))), "{answers:?}");
-    assert!(answers[1..7].iter().all(|answer| matches!(answer, Ok(Extended::Extended(None)))), "{answers:?}");
+    assert!(
+        matches!(answers[0], Ok(Extended::HeldByAnother(_))),
+        "{answers:?}"
+    );
+    assert!(
+        answers[1..7]
+            .iter()
+            .all(|answer| matches!(answer, Ok(Extended::Extended(None)))),
+        "{answers:?}"
+    );
     assert!(matches!(answers[7], Ok(Extended::NotHeld)), "{answers:?}");
 }
 
@@ -104,7 +129,12 @@ async fn a_server_that_forgets_its_scripts_learns_them_again() {
             async move { node.acquire(&fenced(number)).await }
         };
         let answers = all(at_once(round * MANY..(round + 1) * MANY, acquire)).await;
-        assert!(answers.iter().all(|answer| matches!(answer, Ok(Acquired::Granted(Some(_))))), "{answers:?}");
+        assert!(
+            answers
+                .iter()
+                .all(|answer| matches!(answer, Ok(Acquired::Granted(Some(_))))),
+            "{answers:?}"
+        );
     }
     let calls = server.command_count("eval") + server.command_count("evalsha") - calls;
     assert!(calls < 50, "the last ones travelled alone: {calls} calls");
@@ -129,11 +159,17 @@ async fn fences_grow_in_batches_too() {
     // A new counter is at most a second behind the server's clock.
     assert!(fence(11) > 1_700_000_000_000_000);
     assert!(
-        answers[20].as_ref().is_err_and(|fault| fault.to_string().contains("cannot be raised")),
+        answers[20]
+            .as_ref()
+            .is_err_and(|fault| fault.to_string().contains("cannot be raised")),
         "{:?}",
         answers[20]
     );
-    assert_eq!(server.get("lock 20"), None, "a lease without its fence is no lease");
+    assert_eq!(
+        server.get("lock 20"),
+        None,
+        "a lease without its fence is no lease"
+    );
 }
 
 #[tokio::test]
@@ -144,7 +180,9 @@ async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once()
     let mut acquiring: Vec<_> = claims.iter().map(|claim| node.acquire(claim)).collect();
     poll_fn(|context| {
         // The first requests leave alone, and the others are collected.
-        acquiring.iter_mut().for_each(|acquiring| assert!(acquiring.as_mut().poll(context).is_pending()));
+        acquiring
+            .iter_mut()
+            .for_each(|acquiring| assert!(acquiring.as_mut().poll(context).is_pending()));
         Poll::Ready(())
     })
     .await;
@@ -152,12 +190,18 @@ async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once()
     drop(acquiring);
     // The first release is for a request that has not left yet.
     for claim in claims[..MANY / 2].iter().rev() {
-        node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
+        node.release(&claim.name, &claim.token, Succession::HandOver)
+            .await
+            .unwrap();
     }
     for acquired in kept {
         assert!(matches!(acquired.await, Ok(Acquired::Granted(None))));
     }
-    assert_eq!(server.keys().len(), MANY / 2, "a release overtook the acquisition that it undoes");
+    assert_eq!(
+        server.keys().len(),
+        MANY / 2,
+        "a release overtook the acquisition that it undoes"
+    );
 }
 
 #[tokio::test]
@@ -171,15 +215,30 @@ async fn releases_that_travel_together_hand_their_locks_over() {
             let mut next = claim(number);
             next.token = Token::from_text("next").unwrap();
             let place = Place::new(next, Ticket::from_micros(1), Round::new(1));
-            other_client.enter(&ClientId::random(), &[place]).await.unwrap();
+            other_client
+                .enter(&ClientId::random(), &[place])
+                .await
+                .unwrap();
         }
     }
     let release = |number| {
         let node = Arc::clone(&node);
-        async move { node.release(&claim(number).name, &claim(number).token, Succession::HandOver).await }
+        async move {
+            node.release(
+                &claim(number).name,
+                &claim(number).token,
+                Succession::HandOver,
+            )
+            .await
+        }
     };
     let released = all(at_once(0..MANY, release)).await;
-    assert!(released.iter().all(|released| matches!(released, Ok(Released::Released))), "{released:?}");
+    assert!(
+        released
+            .iter()
+            .all(|released| matches!(released, Ok(Released::Released))),
+        "{released:?}"
+    );
     for number in 0..MANY {
         let next = (number % 2 == 0).then(|| "next".to_owned());
         assert_eq!(server.get(&format!("lock {number}")), next, "{number}");
@@ -195,12 +254,25 @@ async fn a_waiter_leaves_a_busy_lock_with_one_request() {
         claim.name = LockName::new("busy").unwrap();
         claim
     };
-    let place = |number| Place::new(waiter(number), Ticket::from_micros(number as u64 + 1), Round::new(1));
+    let place = |number| {
+        Place::new(
+            waiter(number),
+            Ticket::from_micros(number as u64 + 1),
+            Round::new(1),
+        )
+    };
     let places: Vec<_> = (0..=MANY).map(place).collect();
     node.enter(&ClientId::random(), &places).await.unwrap();
     let leave = |number| {
         let node = Arc::clone(&node);
-        async move { node.release(&waiter(number).name, &waiter(number).token, Succession::HandOver).await }
+        async move {
+            node.release(
+                &waiter(number).name,
+                &waiter(number).token,
+                Succession::HandOver,
+            )
+            .await
+        }
     };
     // The first release loads the script.
     leave(MANY).await.unwrap();
@@ -209,12 +281,21 @@ async fn a_waiter_leaves_a_busy_lock_with_one_request() {
 
     let released = all(at_once(1..MANY, leave)).await;
 
-    assert!(released.iter().all(|released| matches!(released, Ok(Released::Left))), "{released:?}");
-    assert_eq!((calls() - calls_before) as usize, MANY - 1, "a batch was tried first");
+    assert!(
+        released
+            .iter()
+            .all(|released| matches!(released, Ok(Released::Left))),
+        "{released:?}"
+    );
+    assert_eq!(
+        (calls() - calls_before) as usize,
+        MANY - 1,
+        "a batch was tried first"
+    );
 }
 
-/// Another server may take this one's place, so each grant counts only with the marker that the server shows
-/// after it.
+/// Another server may take this one's place, so each grant counts only with the marker that the
+/// server shows after it.
 #[tokio::test]
 async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data() {
     const MARKER: &str = "{}:redsync:marker";
@@ -234,12 +315,20 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
             let mut after = 0;
             while after < 10 {
                 let is_after = lost.get().is_some();
-                assert!(matches!(node.acquire(&claim).await, Ok(Acquired::Granted(None))));
+                assert!(matches!(
+                    node.acquire(&claim).await,
+                    Ok(Acquired::Granted(None))
+                ));
                 let uptime = node.uptime(&claim.name).await.unwrap();
                 let is_old = matches!(uptime, Uptime::AtLeast(uptime) if uptime > Duration::from_secs(3_000));
                 assert!(is_old || lost.get().is_some(), "{uptime:?}");
-                assert!(!(is_old && is_after), "the client trusts a server that has lost its leases");
-                node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
+                assert!(
+                    !(is_old && is_after),
+                    "the client trusts a server that has lost its leases"
+                );
+                node.release(&claim.name, &claim.token, Succession::HandOver)
+                    .await
+                    .unwrap();
                 after += usize::from(is_after);
             }
         }

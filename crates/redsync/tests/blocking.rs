@@ -1,5 +1,5 @@
-//! The blocking interface. Every operation works outside async code and inside it, and the end of a program
-//! releases its locks.
+//! The blocking interface. Every operation works outside async code and inside it, and the end of a
+//! program releases its locks.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
@@ -53,10 +53,18 @@ fn several_locks_are_taken_extended_and_released_together() {
     guards.extend().unwrap();
     let names = guards.run(|lost| {
         lost.check()?;
-        Ok::<_, Lost>(guards.iter().map(|guard| guard.name().as_str()).collect::<Vec<_>>())
+        Ok::<_, Lost>(
+            guards
+                .iter()
+                .map(|guard| guard.name().as_str())
+                .collect::<Vec<_>>(),
+        )
     });
     assert_eq!(names.unwrap().unwrap(), ["a", "b"]);
-    assert_eq!(guards.get("b").unwrap().lease().fence(), Some(guards.get("b").unwrap().fence()));
+    assert_eq!(
+        guards.get("b").unwrap().lease().fence(),
+        Some(guards.get("b").unwrap().fence())
+    );
     guards.unlock().unwrap();
 
     let is_held = |server: &RedisServer| server.get("a").is_some() || server.get("b").is_some();
@@ -70,12 +78,17 @@ fn a_thread_that_would_wait_for_itself_gets_an_error() {
     let one = redsync.mutex("a").lock().unwrap();
     let several = redsync.lock_all(["b", "c"]).lock().unwrap();
     for names in [["a", "d"], ["b", "d"]] {
-        assert_eq!(redsync.lock_all(names).lock().unwrap_err().kind(), ErrorKind::WouldDeadlock);
+        assert_eq!(
+            redsync.lock_all(names).lock().unwrap_err().kind(),
+            ErrorKind::WouldDeadlock
+        );
     }
 
     thread::scope(|scope| {
         let waiting = scope.spawn(|| redsync.lock_all(["a", "b"]).lock());
-        wait_until("another thread waits", DEADLINE, || server.waiting("a") == 1);
+        wait_until("another thread waits", DEADLINE, || {
+            server.waiting("a") == 1
+        });
         drop((one, several));
         assert!(waiting.join().unwrap().unwrap().is_valid());
     });
@@ -110,7 +123,12 @@ fn locking_a_held_lock_fails_and_names_the_holder() {
 fn a_lease_is_adopted_and_released() {
     let server = RedisServer::start();
     let (here, there) = (connect_to(&server), connect_to(&server));
-    let lease = here.mutex("name").expiry(MINUTE).lock().unwrap().into_lease();
+    let lease = here
+        .mutex("name")
+        .expiry(MINUTE)
+        .lock()
+        .unwrap()
+        .into_lease();
 
     let guard = there.adopt(&lease).unwrap();
     assert_eq!(guard.lease(), lease);
@@ -135,7 +153,10 @@ fn inspect_shows_the_holder() {
 #[test]
 fn errors_are_the_same_as_with_async() {
     let nowhere = Redsync::connect(["redis://127.0.0.1:1"]).unwrap_err();
-    assert_contains(&nowhere.to_string(), &["no quorum to connect", "connection refused"]);
+    assert_contains(
+        &nowhere.to_string(),
+        &["no quorum to connect", "connection refused"],
+    );
 
     let nonsense = Redsync::connect(["http://127.0.0.1"]).unwrap_err();
     assert!(matches!(nonsense, Error::InvalidUrl(_)), "{nonsense:?}");
@@ -146,7 +167,10 @@ fn errors_are_the_same_as_with_async() {
     assert_eq!(refused.to_string(), "invalid name: it is empty");
     let guard = redsync.mutex("name").lock().unwrap();
     server.flushall();
-    assert_eq!(guard.unlock().unwrap_err().kind(), ErrorKind::AlreadyExpired);
+    assert_eq!(
+        guard.unlock().unwrap_err().kind(),
+        ErrorKind::AlreadyExpired
+    );
 }
 
 /// Calls every operation, and drops a guard and a `Redsync`.
@@ -168,7 +192,9 @@ async fn every_operation_works_inside_a_multi_thread_runtime() {
     let url = server.url();
 
     use_every_operation(&url);
-    tokio::spawn(async move { use_every_operation(&url) }).await.unwrap();
+    tokio::spawn(async move { use_every_operation(&url) })
+        .await
+        .unwrap();
 
     wait_until_empty(&[server], DEADLINE);
 }
@@ -194,7 +220,11 @@ async fn dropping_redsync_does_not_block_a_current_thread_runtime_for_long() {
     drop(redsync);
 
     // Half the longest allowed shutdown time, and far more than one release takes.
-    assert!(began.net() < Duration::from_millis(500), "{:?}", began.elapsed());
+    assert!(
+        began.net() < Duration::from_millis(500),
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[test]
@@ -249,7 +279,11 @@ fn dropping_redsync_waits_for_a_hung_server_for_2500_ms_at_most() {
     drop(guard);
     drop(redsync);
 
-    assert!(began.net() < Duration::from_millis(2500), "{:?}", began.elapsed());
+    assert!(
+        began.net() < Duration::from_millis(2500),
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 fn random_pause(_: u32) -> Duration {
@@ -291,7 +325,9 @@ fn waiting_and_polling_threads_exclude_one_another() {
 #[test]
 fn a_builder_makes_a_blocking_redsync() {
     let server = RedisServer::start();
-    let builder = redsync::Redsync::builder().urls([server.url()]).owner("batch");
+    let builder = redsync::Redsync::builder()
+        .urls([server.url()])
+        .owner("batch");
 
     let redsync = Redsync::build(builder).unwrap();
 
@@ -304,8 +340,16 @@ fn a_builder_makes_a_blocking_redsync() {
 fn lock_within_on_lost(redsync: &Redsync) -> Error {
     let (sender, error) = mpsc::channel();
     let ours = redsync.clone();
-    let mutex = redsync.mutex("lost").expiry(Duration::from_millis(600)).timeout_factor(0.5).renew(false);
-    let mutex = mutex.on_lost(move |_| sender.send(ours.mutex("within").lock().unwrap_err()).unwrap());
+    let mutex = redsync
+        .mutex("lost")
+        .expiry(Duration::from_millis(600))
+        .timeout_factor(0.5)
+        .renew(false);
+    let mutex = mutex.on_lost(move |_| {
+        sender
+            .send(ours.mutex("within").lock().unwrap_err())
+            .unwrap()
+    });
     let _guard = mutex.lock().unwrap();
     error.recv_timeout(DEADLINE).expect("the call returns")
 }
@@ -339,7 +383,13 @@ fn run_returns_the_output_of_the_work() {
     let guard = redsync.mutex("name").lock().unwrap();
     let fenced = redsync.mutex("other").fenced().lock().unwrap();
 
-    assert_eq!(guard.run(|lost| lost.check().map(|()| "done")).unwrap().unwrap(), "done");
+    assert_eq!(
+        guard
+            .run(|lost| lost.check().map(|()| "done"))
+            .unwrap()
+            .unwrap(),
+        "done"
+    );
     assert!(fenced.run(redsync::LostSignal::is_valid).unwrap());
 }
 
@@ -347,7 +397,12 @@ fn run_returns_the_output_of_the_work() {
 fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
     let server = RedisServer::start();
     let redsync = connect_to(&server);
-    let guard = redsync.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5).lock().unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.5)
+        .lock()
+        .unwrap();
 
     let mut steps = 0;
     let mut loss_seen = None;
@@ -388,7 +443,10 @@ fn run_does_not_start_work_under_a_lost_guard() {
 
     let lost = guard.run(|_| panic!("the guard is lost")).unwrap_err();
 
-    assert_contains(&lost.to_string(), &["lock \"name\" was lost", "its time ran out"]);
+    assert_contains(
+        &lost.to_string(),
+        &["lock \"name\" was lost", "its time ran out"],
+    );
 }
 
 #[test]
@@ -406,7 +464,11 @@ fn readers_hold_a_lock_together() {
 
 #[test]
 fn new_accepts_memory_nodes_directly() {
-    let redsync = Redsync::new([redsync::node::MemoryNode::new(), redsync::node::MemoryNode::new()]).unwrap();
+    let redsync = Redsync::new([
+        redsync::node::MemoryNode::new(),
+        redsync::node::MemoryNode::new(),
+    ])
+    .unwrap();
     redsync.mutex("name").lock().unwrap().unlock().unwrap();
 }
 
@@ -420,14 +482,24 @@ fn a_wait_ends_when_another_thread_cancels_it() {
         let redsync = redsync.clone();
         move || {
             let cancelled = async { drop(cancelled.await) };
-            redsync.mutex("name").lock_unless(cancelled).unwrap_err().kind()
+            redsync
+                .mutex("name")
+                .lock_unless(cancelled)
+                .unwrap_err()
+                .kind()
         }
     });
     cancel.send(()).unwrap();
 
     assert_eq!(waiting.join().unwrap(), ErrorKind::Cancelled);
     held.unlock().unwrap();
-    assert!(redsync.mutex("name").fenced().lock_unless(std::future::pending()).is_ok());
+    assert!(
+        redsync
+            .mutex("name")
+            .fenced()
+            .lock_unless(std::future::pending())
+            .is_ok()
+    );
 }
 
 #[test]
@@ -457,5 +529,12 @@ fn a_thread_counts_the_taken_permits_of_a_semaphore() {
     let _permit = semaphore.acquire_many(2).unwrap();
 
     assert_eq!(semaphore.taken_permits().unwrap(), 2);
-    assert_eq!(redsync.inspect_semaphore("render").unwrap().unwrap().taken(), 2);
+    assert_eq!(
+        redsync
+            .inspect_semaphore("render")
+            .unwrap()
+            .unwrap()
+            .taken(),
+        2
+    );
 }

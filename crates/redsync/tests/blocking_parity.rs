@@ -10,15 +10,30 @@ const BLOCKS_ANYWAY: &str = "the blocking `run` takes a closure that may block";
 
 /// What only the async interface has, and why.
 const DIFFERENCES: &[(&str, &str)] = &[
-    ("Redsync::builder", "both interfaces use one builder: `blocking::Redsync::build` takes it"),
+    (
+        "Redsync::builder",
+        "both interfaces use one builder: `blocking::Redsync::build` takes it",
+    ),
     ("Redsync::health", "it is hidden, and serves the command"),
-    ("Guards::extend_without_retries", "it is hidden, and serves the command"),
+    (
+        "Guards::extend_without_retries",
+        "it is hidden, and serves the command",
+    ),
     ("AttemptLog::failed", "it is hidden, and serves the command"),
-    ("AttemptLog::succeeded", "it is hidden, and serves the command"),
+    (
+        "AttemptLog::succeeded",
+        "it is hidden, and serves the command",
+    ),
     ("Turn::take_log", "it is hidden, and serves the command"),
     ("Once::time_of_call", "it is hidden, and serves the command"),
-    ("Once::for_this_call", "it is hidden, and serves the command"),
-    ("Once::time_until_next", "it is hidden, and serves the command"),
+    (
+        "Once::for_this_call",
+        "it is hidden, and serves the command",
+    ),
+    (
+        "Once::time_until_next",
+        "it is hidden, and serves the command",
+    ),
     ("Mutex::run_blocking", BLOCKS_ANYWAY),
     ("Mutex<Fence>::run_blocking", BLOCKS_ANYWAY),
     ("LockAll::run_blocking", BLOCKS_ANYWAY),
@@ -30,7 +45,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
 
 #[test]
 fn each_async_method_has_a_blocking_form_or_a_reason() {
-    let (mut asynchronous, mut blocking, mut mirrored) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut asynchronous, mut blocking, mut mirrored) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     for file in files(&source, "rs") {
         let module = file.strip_prefix(&source).unwrap().to_str().unwrap();
@@ -43,15 +59,32 @@ fn each_async_method_has_a_blocking_form_or_a_reason() {
             if is_blocking || (is_async && of != "Builder") {
                 mirrored.insert(of.clone());
             }
-            if is_blocking { &mut blocking } else { &mut asynchronous }.insert((of, name));
+            if is_blocking {
+                &mut blocking
+            } else {
+                &mut asynchronous
+            }
+            .insert((of, name));
         }
     }
-    assert!(blocking.len() > 80, "only {} methods were found", blocking.len());
+    assert!(
+        blocking.len() > 80,
+        "only {} methods were found",
+        blocking.len()
+    );
 
-    let missing = asynchronous.difference(&blocking).filter(|(of, _)| mirrored.contains(of));
+    let missing = asynchronous
+        .difference(&blocking)
+        .filter(|(of, _)| mirrored.contains(of));
     let missing: BTreeSet<String> = missing.map(|(of, name)| format!("{of}::{name}")).collect();
 
-    assert_eq!(missing, DIFFERENCES.iter().map(|(method, _reason)| (*method).to_owned()).collect());
+    assert_eq!(
+        missing,
+        DIFFERENCES
+            .iter()
+            .map(|(method, _reason)| (*method).to_owned())
+            .collect()
+    );
 }
 
 struct Method {
@@ -61,8 +94,8 @@ struct Method {
     is_async: bool,
 }
 
-/// Returns the public methods in formatted `code`. All options of a type count as one method, because one
-/// macro defines them.
+/// Returns the public methods in formatted `code`. All options of a type count as one method,
+/// because one macro defines them.
 fn methods(code: &str) -> Vec<Method> {
     let (mut found, mut of) = (Vec::new(), String::new());
     let type_in = |word: &str| word.trim_end_matches(',').replace("<F>", "");
@@ -71,12 +104,20 @@ fn methods(code: &str) -> Vec<Method> {
         if line.starts_with("impl") && line.ends_with('{') {
             of = type_in(words[words.len() - 2]);
         } else if line.starts_with("option_methods!") {
-            found.push(Method { of: type_in(words[1]), name: "options".into(), is_async: false });
+            found.push(Method {
+                of: type_in(words[1]),
+                name: "options".into(),
+                is_async: false,
+            });
         } else if line.starts_with("    pub ")
             && let Some((qualifiers, rest)) = line.split_once(" fn ")
         {
             let name = rest.split(['(', '<']).next().unwrap().to_owned();
-            found.push(Method { of: of.clone(), name, is_async: qualifiers.ends_with("async") });
+            found.push(Method {
+                of: of.clone(),
+                name,
+                is_async: qualifiers.ends_with("async"),
+            });
         }
     }
     found

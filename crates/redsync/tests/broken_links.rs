@@ -1,5 +1,5 @@
-//! Connections that break in different ways. The client replaces them soon, makes one new connection at a
-//! time, and no caller waits longer than for an answer.
+//! Connections that break in different ways. The client replaces them soon, makes one new
+//! connection at a time, and no caller waits longer than for an answer.
 
 use std::time::{Duration, Instant};
 
@@ -21,17 +21,19 @@ const RECOVERY: Duration = Duration::from_secs(1);
 /// While a connection attempt is silent, the client starts another at this interval at most.
 const DIAL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How late a proxy forwards the end of a connection: after the test's next request, and long before the
-/// deadline of [`try_patiently`].
+/// How late a proxy forwards the end of a connection: after the test's next request, and long
+/// before the deadline of [`try_patiently`].
 const LATE_CLOSE: Duration = Duration::from_millis(600);
 
 /// The pause between two tries of a polling caller: the shortest default delay.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Tries to take the lock once, with this request deadline. Returns the time this took and the result.
-/// Dropping the guard releases it in the background.
+/// Tries to take the lock once, with this request deadline. Returns the time this took and the
+/// result. Dropping the guard releases it in the background.
 async fn try_within(redsync: &Redsync, deadline: Duration) -> (Duration, Result<(), Error>) {
-    let mutex = redsync.mutex("name").timeout_factor(deadline.as_secs_f64() / 8.0);
+    let mutex = redsync
+        .mutex("name")
+        .timeout_factor(deadline.as_secs_f64() / 8.0);
     let (took, locked) = timed(mutex.try_lock()).await;
     (took, locked.map(drop))
 }
@@ -58,7 +60,10 @@ async fn time_until_recovered(redsync: &Redsync) -> Duration {
     let began = Stopwatch::start();
     let polling = async {
         while try_once(redsync).await.1.is_err() {
-            assert!(began.net() < DEADLINE, "the client never uses the server again");
+            assert!(
+                began.net() < DEADLINE,
+                "the client never uses the server again"
+            );
             tokio::time::sleep(PAUSE).await;
         }
     };
@@ -68,8 +73,15 @@ async fn time_until_recovered(redsync: &Redsync) -> Duration {
 /// Polls until the client reports that it cannot connect.
 async fn wait_until_unreachable(redsync: &Redsync) {
     let began = Stopwatch::start();
-    while !try_once(redsync).await.1.is_err_and(|error| is_unreachable(&error)) {
-        assert!(began.net() < DEADLINE, "the client never reports that the server is down");
+    while !try_once(redsync)
+        .await
+        .1
+        .is_err_and(|error| is_unreachable(&error))
+    {
+        assert!(
+            began.net() < DEADLINE,
+            "the client never reports that the server is down"
+        );
     }
 }
 
@@ -80,12 +92,22 @@ fn is_unreachable(error: &Error) -> bool {
 
 /// Fails unless the client replaces a broken connection after two requests have timed out on it.
 async fn assert_replaced_after_two_time_outs(route: &Route) {
-    let (before, redsync, began) = (route.proxy.connections(), route.redsync.clone(), Stopwatch::start());
+    let (before, redsync, began) = (
+        route.proxy.connections(),
+        route.redsync.clone(),
+        Stopwatch::start(),
+    );
     tokio::spawn(async move { poll_for(&redsync, DEADLINE).await });
 
-    wait_until("the connection is replaced", DEADLINE, || route.proxy.connections() > before);
+    wait_until("the connection is replaced", DEADLINE, || {
+        route.proxy.connections() > before
+    });
 
-    assert!(began.net() < 3 * SHORT_DEADLINE, "it took a third time-out: {:?}", began.elapsed());
+    assert!(
+        began.net() < 3 * SHORT_DEADLINE,
+        "it took a third time-out: {:?}",
+        began.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +142,8 @@ async fn a_try_on_a_closed_connection_goes_on_at_once_on_a_new_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn release_retries_of_a_broken_attempt_stop_at_its_expiry() {
-    // The pauses between retries double. Without the limit, the last retry would come 1.2 s after the expiry.
+    // The pauses between retries double. Without the limit, the last retry would come 1.2 s after
+    // the expiry.
     const EXPIRY: Duration = Duration::from_millis(1_900);
     let route = Route::open().await;
     route.proxy.reset_on_request();
@@ -141,8 +164,15 @@ async fn assert_callers_wait_one_answer_at_most(redsync: &Redsync) {
         let (took, result) = try_within(redsync, deadline).await;
         result.expect_err("the server is down");
         // The first caller finds that the connection is dead, and waits half as long for a new one.
-        let for_connecting = if number == 1 { deadline / 2 } else { Duration::ZERO };
-        assert!(took < deadline + for_connecting + tolerance, "caller {number} took {took:?}");
+        let for_connecting = if number == 1 {
+            deadline / 2
+        } else {
+            Duration::ZERO
+        };
+        assert!(
+            took < deadline + for_connecting + tolerance,
+            "caller {number} took {took:?}"
+        );
     }
 }
 
@@ -157,7 +187,8 @@ async fn assert_callers_fail_fast(redsync: &Redsync) {
         tokio::time::sleep(PAUSE / 2).await;
     }
     times.sort_unstable();
-    // A wait for the network would last until the request's deadline, or until the next attempt to connect.
+    // A wait for the network would last until the request's deadline, or until the next attempt to
+    // connect.
     assert!(times[26] < DIAL_INTERVAL * 4 / 5, "{times:?}");
 }
 
@@ -194,7 +225,10 @@ async fn callers_without_a_first_connection_wait_for_one_attempt_to_connect_at_m
 
     let (took, first) = try_once(&redsync).await;
 
-    assert!(first.is_err() && took < Duration::from_secs(3) + LONG_DEADLINE, "{took:?}");
+    assert!(
+        first.is_err() && took < Duration::from_secs(3) + LONG_DEADLINE,
+        "{took:?}"
+    );
     assert_callers_wait_one_answer_at_most(&redsync).await;
 }
 
@@ -226,7 +260,8 @@ async fn callers_fail_fast_once_a_server_is_known_to_be_silent() {
     assert_callers_fail_fast(&route.redsync).await;
 }
 
-/// Breaks a route and repairs it after `outage`. Fails unless the client uses the server again soon.
+/// Breaks a route and repairs it after `outage`. Fails unless the client uses the server again
+/// soon.
 async fn assert_used_again_after(outage: Duration, break_it: fn(&Route), mend_it: fn(&Route)) {
     let route = Route::open().await;
     break_it(&route);
@@ -239,8 +274,8 @@ async fn assert_used_again_after(outage: Duration, break_it: fn(&Route), mend_it
     assert!(took < RECOVERY, "{took:?}");
 }
 
-/// Long enough that the pauses between connection attempts reach their maximum, and that a silent attempt is
-/// abandoned.
+/// Long enough that the pauses between connection attempts reach their maximum, and that a silent
+/// attempt is abandoned.
 const OUTAGE: Duration = Duration::from_secs(4);
 
 /// Just long enough that the client abandons a silent connection.
@@ -248,22 +283,42 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_uses_a_restarted_server_again_within_a_second() {
-    assert_used_again_after(OUTAGE, |route| route.server.kill(), |route| route.server.restart()).await;
+    assert_used_again_after(
+        OUTAGE,
+        |route| route.server.kill(),
+        |route| route.server.restart(),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_uses_a_refusing_server_again_within_a_second() {
-    assert_used_again_after(OUTAGE, |route| route.proxy.refuse(), |route| route.proxy.pass()).await;
+    assert_used_again_after(
+        OUTAGE,
+        |route| route.proxy.refuse(),
+        |route| route.proxy.pass(),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_uses_a_silent_server_again_within_a_second_after_2_s() {
-    assert_used_again_after(SHORT_OUTAGE, |route| route.proxy.black_hole(), |route| route.proxy.pass()).await;
+    assert_used_again_after(
+        SHORT_OUTAGE,
+        |route| route.proxy.black_hole(),
+        |route| route.proxy.pass(),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_uses_a_silent_server_again_within_a_second_after_4_s() {
-    assert_used_again_after(OUTAGE, |route| route.proxy.black_hole(), |route| route.proxy.pass()).await;
+    assert_used_again_after(
+        OUTAGE,
+        |route| route.proxy.black_hole(),
+        |route| route.proxy.pass(),
+    )
+    .await;
 }
 
 /// Starts a thousand callers at once, each for its own lock, and waits for all of them.
@@ -293,7 +348,10 @@ async fn a_thousand_callers_share_a_new_connection_after_a_reset() {
 
     a_thousand_callers(&route.redsync).await;
     // The request may wait behind a thousand releases.
-    try_patiently(&route.redsync).await.1.expect("the client has a new connection");
+    try_patiently(&route.redsync)
+        .await
+        .1
+        .expect("the client has a new connection");
 
     assert_one_or_few(route.proxy.connections() - before);
 }
@@ -323,7 +381,10 @@ async fn a_thousand_callers_make_one_connection_each_half_second_to_a_silent_ser
     let (made, took) = (route.proxy.connections() - before, began.elapsed());
     let most = 1 + took.as_millis() / DIAL_INTERVAL.as_millis();
     println!("{made} connections in {took:?}");
-    assert!((1..=most).contains(&(made as u128)), "{made} connections in {took:?}");
+    assert!(
+        (1..=most).contains(&(made as u128)),
+        "{made} connections in {took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -342,5 +403,8 @@ async fn callers_do_not_flood_a_resetting_server_with_connections() {
     // The pauses grow to 500 ms, less up to half as jitter. The first five are shorter.
     let most = 6 + took.as_millis() / (DIAL_INTERVAL / 2).as_millis();
     println!("{made} connections in {took:?}");
-    assert!((1..=most).contains(&(made as u128)), "{made} connections in {took:?}");
+    assert!(
+        (1..=most).contains(&(made as u128)),
+        "{made} connections in {took:?}"
+    );
 }

@@ -1,5 +1,5 @@
-//! Futures dropped at any point, guards dropped anywhere, and runtimes that end. The library releases every
-//! key.
+//! Futures dropped at any point, guards dropped anywhere, and runtimes that end. The library
+//! releases every key.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -39,8 +39,8 @@ async fn poll_up_to<T>(future: impl Future<Output = T>, polls: usize) -> Option<
     None
 }
 
-/// Drops `future` after `time`. Returns its output if it completes before. Busy polling, because runtime
-/// timers count whole milliseconds.
+/// Drops `future` after `time`. Returns its output if it completes before. Busy polling, because
+/// runtime timers count whole milliseconds.
 async fn within<T>(future: impl Future<Output = T>, time: Duration) -> Option<T> {
     let (mut future, began) = (pin!(future), Instant::now());
     loop {
@@ -58,12 +58,15 @@ fn instants() -> impl Iterator<Item = Duration> + Clone {
     (0..60).map(|step| step * Duration::from_micros(50))
 }
 
-/// Connects to every server. `connect` returns at a majority, and a server that hangs before it is connected
-/// receives no request.
+/// Connects to every server. `connect` returns at a majority, and a server that hangs before it is
+/// connected receives no request.
 async fn connect_to_all(servers: &[RedisServer]) -> Redsync {
     let redsync = connect(servers).await;
     let inspection = redsync.inspect("name").await.unwrap();
-    assert!(inspection.nodes().iter().all(|node| node.answer.is_ok()), "{inspection:?}");
+    assert!(
+        inspection.nodes().iter().all(|node| node.answer.is_ok()),
+        "{inspection:?}"
+    );
     redsync
 }
 
@@ -126,13 +129,21 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
     let redsync = connect(&servers).await;
     let held = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     for time in instants() {
-        for waiting in both_ways(&redsync.mutex("name"), Wait::forever(), Duration::from_millis(1)) {
+        for waiting in both_ways(
+            &redsync.mutex("name"),
+            Wait::forever(),
+            Duration::from_millis(1),
+        ) {
             assert!(within(waiting.lock(), time).await.is_none());
         }
     }
-    // On a busy machine, the client may miss an answer. It then repeats the release with growing pauses.
+    // On a busy machine, the client may miss an answer. It then repeats the release with growing
+    // pauses.
     wait_until("no place in the queue is left", DEADLINE, || {
-        keys_on(&servers).iter().map(|(_, key)| key).all(|key| key == "name")
+        keys_on(&servers)
+            .iter()
+            .map(|(_, key)| key)
+            .all(|key| key == "name")
     });
     for server in &servers {
         assert_eq!(server.get("name").as_deref(), Some(held.token().as_str()));
@@ -144,16 +155,26 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_place_in_the_queue() {
     let servers = servers(3);
-    let held = connect(&servers).await.mutex("name").fail_fast(false).lock().await.unwrap();
+    let held = connect(&servers)
+        .await
+        .mutex("name")
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap();
     for time in instants() {
         // A new client: the nodes do not have its listener yet.
         let redsync = connect(&servers).await;
         assert!(within(redsync.mutex("name").lock(), time).await.is_none());
     }
 
-    // On a busy machine, the client may miss an answer. It then repeats the release with growing pauses.
+    // On a busy machine, the client may miss an answer. It then repeats the release with growing
+    // pauses.
     wait_until("no place in the queue is left", DEADLINE, || {
-        keys_on(&servers).iter().map(|(_, key)| key).all(|key| key == "name")
+        keys_on(&servers)
+            .iter()
+            .map(|(_, key)| key)
+            .all(|key| key == "name")
     });
 
     held.unlock().await.unwrap();
@@ -166,7 +187,11 @@ async fn an_unlock_dropped_at_any_instant_still_releases() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         for (round, time) in instants().enumerate() {
-            let guard = redsync.mutex(format!("round {round}")).lock().await.unwrap();
+            let guard = redsync
+                .mutex(format!("round {round}"))
+                .lock()
+                .await
+                .unwrap();
             let _ = within(guard.unlock(), time).await;
         }
         assert_servers_stay_empty(&servers).await;
@@ -176,7 +201,12 @@ async fn an_unlock_dropped_at_any_instant_still_releases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unlock_that_was_never_polled_still_releases() {
     let server = RedisServer::start();
-    let guard = connect_to(&server).await.mutex("name").lock().await.unwrap();
+    let guard = connect_to(&server)
+        .await
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap();
 
     drop(guard.unlock());
 
@@ -189,7 +219,11 @@ async fn an_extend_dropped_at_any_instant_leaves_the_guard_as_it_was() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         for (round, time) in instants().enumerate() {
-            let guard = redsync.mutex(format!("round {round}")).lock().await.unwrap();
+            let guard = redsync
+                .mutex(format!("round {round}"))
+                .lock()
+                .await
+                .unwrap();
 
             let _ = within(guard.extend(), time).await;
 
@@ -216,22 +250,26 @@ async fn a_dropped_shorter_extension_shortens_the_guard_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_grant_of_a_hung_server() {
-    // Shorter and longer than the request deadline: the release arrives in one case, and is lost too in the
-    // other.
+    // Shorter and longer than the request deadline: the release arrives in one case, and is lost
+    // too in the other.
     for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
-        let abandoned =
-            within(redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock(), Duration::from_millis(20))
-                .await;
+        let abandoned = within(
+            redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock(),
+            Duration::from_millis(20),
+        )
+        .await;
         assert!(abandoned.is_none());
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
 
         server.resume();
 
-        wait_until("the late SET is applied", DEADLINE, || server.command_count("set") > 0);
+        wait_until("the late SET is applied", DEADLINE, || {
+            server.command_count("set") > 0
+        });
         wait_until_empty(&[server], SOON);
     }
 }
@@ -242,18 +280,26 @@ async fn the_client_releases_a_late_grant_of_a_failed_attempt() {
     let redsync = connect_to_all(&servers).await;
     servers[0].pause();
     servers[1].pause();
-    redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err();
+    redsync
+        .mutex("name")
+        .wait(Wait::tries(1))
+        .lock()
+        .await
+        .unwrap_err();
 
     servers[0].resume();
     servers[1].resume();
 
     wait_until("the late SETs are applied", DEADLINE, || {
-        servers[..2].iter().all(|server| server.command_count("set") > 0)
+        servers[..2]
+            .iter()
+            .all(|server| server.command_count("set") > 0)
     });
     wait_until_empty(&servers, SOON);
 }
 
-/// Resumes the `hung` servers. Fails unless the leases and places from earlier requests disappear soon.
+/// Resumes the `hung` servers. Fails unless the leases and places from earlier requests disappear
+/// soon.
 async fn assert_late_places_are_released(servers: &[RedisServer], hung: &[RedisServer]) {
     hung.iter().for_each(RedisServer::resume);
     wait_until("the late SETs are applied", DEADLINE, || {
@@ -269,7 +315,11 @@ async fn the_client_releases_a_late_place_of_a_wait_that_timed_out() {
     servers[..2].iter().for_each(RedisServer::pause);
     // At this expiry, each node may take 2 s to answer.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
-    mutex.wait(Duration::from_millis(300)).lock().await.unwrap_err();
+    mutex
+        .wait(Duration::from_millis(300))
+        .lock()
+        .await
+        .unwrap_err();
 
     assert_late_places_are_released(&servers, &servers[..2]).await;
 }
@@ -290,11 +340,17 @@ async fn the_client_releases_a_late_place_of_a_dropped_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
-    for pause in [Duration::from_millis(50), Duration::from_millis(300), Duration::from_millis(1500)] {
+    for pause in [
+        Duration::from_millis(50),
+        Duration::from_millis(300),
+        Duration::from_millis(1500),
+    ] {
         let servers = servers(3);
         let (holder, redsync) = (connect(&servers).await, connect(&servers).await);
         let held = holder.mutex("name").lock().await.unwrap();
-        wait_until("every server has the key", DEADLINE, || keys_on(&servers).len() == 3);
+        wait_until("every server has the key", DEADLINE, || {
+            keys_on(&servers).len() == 3
+        });
         servers[2].pause();
         let mutex = redsync.mutex("name").timeout_factor(DEFAULT_FACTOR);
         let waiting = tokio::spawn(async move { mutex.lock().await });
@@ -313,14 +369,21 @@ async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
         let servers = servers(3);
         let redsync = connect_to_all(&servers).await;
         servers[2].pause();
-        let guard = redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock().await.unwrap();
+        let guard = redsync
+            .mutex("name")
+            .timeout_factor(DEFAULT_FACTOR)
+            .lock()
+            .await
+            .unwrap();
         guard.unlock().await.unwrap();
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
 
         servers[2].resume();
 
-        wait_until("the late SET is applied", DEADLINE, || servers[2].command_count("set") > 0);
+        wait_until("the late SET is applied", DEADLINE, || {
+            servers[2].command_count("set") > 0
+        });
         wait_until_empty(&servers, SOON);
     }
 }
@@ -330,13 +393,22 @@ async fn the_client_releases_a_late_grant_of_a_dropped_guard() {
     let servers = servers(3);
     let redsync = connect_to_all(&servers).await;
     servers[2].pause();
-    drop(redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock().await.unwrap());
+    drop(
+        redsync
+            .mutex("name")
+            .timeout_factor(DEFAULT_FACTOR)
+            .lock()
+            .await
+            .unwrap(),
+    );
     // Longer than the deadline of the release.
     tokio::time::sleep(Duration::from_millis(1000)).await;
 
     servers[2].resume();
 
-    wait_until("the late SET is applied", DEADLINE, || servers[2].command_count("set") > 0);
+    wait_until("the late SET is applied", DEADLINE, || {
+        servers[2].command_count("set") > 0
+    });
     wait_until_empty(&servers, SOON);
 }
 
@@ -357,7 +429,9 @@ async fn the_client_releases_a_lease_that_an_unlocked_guard_retook_late() {
 
     servers[2].resume();
 
-    wait_until("the late repair is applied", DEADLINE, || servers[2].command_count("set") > before);
+    wait_until("the late repair is applied", DEADLINE, || {
+        servers[2].command_count("set") > before
+    });
     wait_until_empty(&servers, SOON);
 }
 
@@ -372,9 +446,15 @@ async fn unlock_releases_a_lease_that_a_dropped_extension_retook() {
     servers[2].flushall();
     let before = servers[2].command_count("set");
     servers[2].pause();
-    assert!(within(guard.extend(), Duration::from_millis(20)).await.is_none());
+    assert!(
+        within(guard.extend(), Duration::from_millis(20))
+            .await
+            .is_none()
+    );
     servers[2].resume();
-    wait_until("the repair is applied", DEADLINE, || servers[2].command_count("set") > before);
+    wait_until("the repair is applied", DEADLINE, || {
+        servers[2].command_count("set") > before
+    });
 
     guard.unlock().await.unwrap();
 
@@ -421,13 +501,19 @@ fn in_time<T: Send + 'static>(action: impl FnOnce() -> T + Send + 'static) -> T 
         output
     });
     let waited = ended.recv_timeout(DEADLINE);
-    assert!(waited != Err(mpsc::RecvTimeoutError::Timeout), "the action hangs");
+    assert!(
+        waited != Err(mpsc::RecvTimeoutError::Timeout),
+        "the action hangs"
+    );
     thread.join().expect("the action does not panic")
 }
 
 fn runtimes() -> [Runtime; 2] {
     let (mut one, mut several) = (Builder::new_current_thread(), Builder::new_multi_thread());
-    [one.enable_all().build().unwrap(), several.worker_threads(2).enable_all().build().unwrap()]
+    [
+        one.enable_all().build().unwrap(),
+        several.worker_threads(2).enable_all().build().unwrap(),
+    ]
 }
 
 #[test]
@@ -482,7 +568,11 @@ fn a_guard_dropped_after_its_runtime_but_inside_another_releases() {
         let redsync = runtime.block_on(connect_to(&server));
         let guard = runtime.block_on(redsync.mutex("name").lock()).unwrap();
         drop(runtime);
-        let another = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let another = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
 
         another.block_on(async move { drop(guard) });
 
@@ -496,7 +586,14 @@ fn a_redsync_works_in_another_runtime_after_the_first_has_ended() {
     let [first, second] = runtimes();
     let redsync = first.block_on(connect(&servers));
     first.block_on(async {
-        redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("name")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
         // Otherwise requests to slow nodes would end with the runtime.
         assert!(redsync.drain(DEADLINE).await);
     });
@@ -509,7 +606,9 @@ fn a_redsync_works_in_another_runtime_after_the_first_has_ended() {
     });
 
     let _inside = second.enter();
-    wait_until("no key is left", EXPIRY / 2, || keys_on(&servers).is_empty());
+    wait_until("no key is left", EXPIRY / 2, || {
+        keys_on(&servers).is_empty()
+    });
 }
 
 #[test]
@@ -529,8 +628,16 @@ fn a_stalled_runtime_does_not_delay_background_tasks_of_another() {
     let idle = Builder::new_current_thread().enable_all().build().unwrap();
     let _guard = idle.block_on(redsync.mutex("first").lock()).unwrap();
 
-    let busy = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    busy.block_on(redsync.mutex("second").lock()).unwrap().into_lease();
+    let busy = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    busy.block_on(redsync.mutex("second").lock())
+        .unwrap()
+        .into_lease();
 
-    wait_until("the late answer has arrived", DEADLINE, || answers.load(Ordering::SeqCst) == 1);
+    wait_until("the late answer has arrived", DEADLINE, || {
+        answers.load(Ordering::SeqCst) == 1
+    });
 }

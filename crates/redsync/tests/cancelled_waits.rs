@@ -1,5 +1,5 @@
-//! Thousands of waits are cancelled at random moments while other clients contend. The lock never gets stuck,
-//! and no key is left.
+//! Thousands of waits are cancelled at random moments while other clients contend. The lock never
+//! gets stuck, and no key is left.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -101,7 +101,10 @@ async fn lock_until(mutex: &redsync::Mutex, moment: Moment) -> Option<Result<Gua
 
 /// Cancels waits until the test is over.
 async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng) {
-    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(TIMEOUT_FACTOR);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
         match lock_until(&mutex, Moment::any(&mut random)).await {
             Some(locked) => shared.hold(locked.unwrap(), &mut random).await,
@@ -117,7 +120,10 @@ async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng)
 
 /// Contends without cancelling.
 async fn contend(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng) {
-    let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(TIMEOUT_FACTOR);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
         let guard = mutex.lock().await.unwrap();
         shared.hold(guard, &mut random).await;
@@ -146,20 +152,35 @@ async fn ten_thousand_cancelled_waits_leave_no_stuck_lock_and_no_keys() {
     }
     let began = SystemClock.now();
     for task in tasks {
-        timeout(Duration::from_secs(120), task).await.expect("every task ends").unwrap();
+        timeout(Duration::from_secs(120), task)
+            .await
+            .expect("every task ends")
+            .unwrap();
     }
     let took = SystemClock.now().saturating_since(began);
     for client in &clients {
-        assert!(client.drain(DEADLINE).await, "background work ends; seed {seed}");
+        assert!(
+            client.drain(DEADLINE).await,
+            "background work ends; seed {seed}"
+        );
     }
     let left = keys_on(&servers);
     let longest = shared.last.lock().unwrap().1;
-    let (cancelled, acquired) =
-        (shared.cancelled.load(Ordering::Relaxed), shared.acquired.load(Ordering::Relaxed));
+    let (cancelled, acquired) = (
+        shared.cancelled.load(Ordering::Relaxed),
+        shared.acquired.load(Ordering::Relaxed),
+    );
     println!(
         "{cancelled} cancelled and {acquired} acquired in {took:?}; the longest gap between two holders: {longest:?}"
     );
-    assert_eq!(shared.overlap_count.load(Ordering::Relaxed), 0, "two tasks held the lock; seed {seed}");
-    assert!(longest <= EXPIRY, "the lock was stuck for {longest:?}; seed {seed}");
+    assert_eq!(
+        shared.overlap_count.load(Ordering::Relaxed),
+        0,
+        "two tasks held the lock; seed {seed}"
+    );
+    assert!(
+        longest <= EXPIRY,
+        "the lock was stuck for {longest:?}; seed {seed}"
+    );
     assert_eq!(left, [], "keys are left; seed {seed}");
 }

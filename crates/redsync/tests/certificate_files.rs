@@ -19,7 +19,10 @@ struct Case {
 
 impl Case {
     fn new() -> Self {
-        Self { server: RedisServer::builder().tls_mutual().start(), directory: tempfile::tempdir().unwrap() }
+        Self {
+            server: RedisServer::builder().tls_mutual().start(),
+            directory: tempfile::tempdir().unwrap(),
+        }
     }
 
     fn read(&self, file: &str) -> String {
@@ -53,19 +56,39 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("no last line end", text.trim_end().to_owned()),
         (
             "text around it",
-            format!("# from the -----BEGIN CERTIFICATE----- on\nsubject=CN = x\n{text}issuer=CN = y\n"),
+            format!(
+                "# from the -----BEGIN CERTIFICATE----- on\nsubject=CN = x\n{text}issuer=CN = y\n"
+            ),
         ),
         ("text before it in the line", format!("ca: {text}")),
-        ("quoted, with escaped line ends", format!("\"{}\"", text.replace('\n', "\\n"))),
+        (
+            "quoted, with escaped line ends",
+            format!("\"{}\"", text.replace('\n', "\\n")),
+        ),
         ("on one line", text.replace('\n', " ")),
     ];
-    let mut forms: Vec<_> = forms.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
-    forms.push(("UTF-16", utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes)));
-    forms.push(("UTF-16, big-endian", utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes)));
+    let mut forms: Vec<_> = forms
+        .into_iter()
+        .map(|(name, text)| (name, text.into_bytes()))
+        .collect();
+    forms.push((
+        "UTF-16",
+        utf_16(&format!("\u{feff}{text}"), u16::to_le_bytes),
+    ));
+    forms.push((
+        "UTF-16, big-endian",
+        utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes),
+    ));
     forms.push(("UTF-16 without a mark", utf_16(text, u16::to_le_bytes)));
-    let half_a_letter = [vec![0xff, 0xfe, 0x00, 0xd8], utf_16(&format!("\n{text}"), u16::to_le_bytes)];
+    let half_a_letter = [
+        vec![0xff, 0xfe, 0x00, 0xd8],
+        utf_16(&format!("\n{text}"), u16::to_le_bytes),
+    ];
     forms.push(("UTF-16 with damaged text before it", half_a_letter.concat()));
-    forms.push(("a zero byte before it", format!("\n\0\n{text}").into_bytes()));
+    forms.push((
+        "a zero byte before it",
+        format!("\n\0\n{text}").into_bytes(),
+    ));
     forms
 }
 
@@ -73,7 +96,11 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 async fn every_certificate_of_an_authority_file_counts_however_it_is_saved() {
     let case = Case::new();
     let own = case.read("ca.pem");
-    for bundle in [format!("{own}{OTHER}"), format!("{OTHER}{own}"), format!("{OTHER_KEY}{own}")] {
+    for bundle in [
+        format!("{own}{OTHER}"),
+        format!("{OTHER}{own}"),
+        format!("{OTHER_KEY}{own}"),
+    ] {
         for (form, content) in saved_forms(&bundle) {
             let connected = case.connect("ca.pem", content).await;
             assert!(connected.is_ok(), "{form}: {connected:?}");
@@ -101,25 +128,48 @@ async fn certificates_and_keys_may_be_in_der_form() {
         case.connect(file, &*der).await.unwrap();
     }
     let key = PrivatePkcs8KeyDer::from_pem_slice(case.read("client.key").as_bytes()).unwrap();
-    case.connect("client.key", key.secret_pkcs8_der()).await.unwrap();
+    case.connect("client.key", key.secret_pkcs8_der())
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_certificate_file_is_refused_with_the_cause() {
     let case = Case::new();
     let own = case.read("ca.pem");
-    let encrypted = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMIGb\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let encrypted =
+        "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMIGb\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let damaged = own.replacen("MII", "MII…", 1);
     for (file, content, said) in [
         ("ca.pem", "", "ca.pem is empty"),
         ("ca.pem", "\u{feff}\r\n", "ca.pem is empty"),
-        ("ca.pem", OTHER_KEY, "ca.pem holds no certificate in PEM form, but: private key"),
+        (
+            "ca.pem",
+            OTHER_KEY,
+            "ca.pem holds no certificate in PEM form, but: private key",
+        ),
         ("ca.pem", &own[..own.len() / 2], "ca.pem is cut off"),
-        ("ca.pem", &format!("{OTHER}{}", &own[..own.len() / 2]), "ca.pem is cut off"),
-        ("ca.pem", &format!("{OTHER}{damaged}"), "ca.pem holds a damaged certificate"),
+        (
+            "ca.pem",
+            &format!("{OTHER}{}", &own[..own.len() / 2]),
+            "ca.pem is cut off",
+        ),
+        (
+            "ca.pem",
+            &format!("{OTHER}{damaged}"),
+            "ca.pem holds a damaged certificate",
+        ),
         ("ca.pem", "hello", "ca.pem holds no certificate in PEM form"),
-        ("client.key", encrypted, "client.key holds an encrypted key; decrypt it: openssl pkey"),
-        ("client.key", OTHER, "client.key holds no private key in PEM form, but: certificate"),
+        (
+            "client.key",
+            encrypted,
+            "client.key holds an encrypted key; decrypt it: openssl pkey",
+        ),
+        (
+            "client.key",
+            OTHER,
+            "client.key holds no private key in PEM form, but: certificate",
+        ),
     ] {
         let error = case.connect(file, content).await.unwrap_err();
         assert_contains(&error.to_string(), &[said]);
@@ -140,9 +190,17 @@ impl Holder {
         for file in Self::FILES {
             fs::write(case.directory.path().join(file), case.read(file)).unwrap();
         }
-        let [from, to] = [case.server.dir(), case.directory.path()].map(|path| path.display().to_string());
-        let redsync = Redsync::connect([case.server.tls_url().replace(&from, &to)]).await.unwrap();
-        let guard = redsync.mutex("name").expiry(Duration::from_secs(60)).lock().await.unwrap();
+        let [from, to] =
+            [case.server.dir(), case.directory.path()].map(|path| path.display().to_string());
+        let redsync = Redsync::connect([case.server.tls_url().replace(&from, &to)])
+            .await
+            .unwrap();
+        let guard = redsync
+            .mutex("name")
+            .expiry(Duration::from_secs(60))
+            .lock()
+            .await
+            .unwrap();
         Self { case, guard }
     }
 
@@ -152,7 +210,9 @@ impl Holder {
 
     /// Breaks the connection, and extends the lock on a new one.
     async fn reconnect(&self) -> Result<(), Error> {
-        self.case.server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        self.case
+            .server
+            .command(&["CLIENT", "KILL", "TYPE", "normal"]);
         let began = std::time::Instant::now();
         loop {
             match self.guard.extend().await {
@@ -191,17 +251,28 @@ async fn a_holder_keeps_its_lock_while_a_certificate_file_is_unusable() {
         let mut contents = vec![String::new(), good[..good.len() / 2].to_owned()];
         contents.extend(match file {
             // A bundle that ends before the authority that counts.
-            "ca.pem" => [3, 20, 28, 90].map(|length| format!("{OTHER}{}", &good[..length])).to_vec(),
+            "ca.pem" => [3, 20, 28, 90]
+                .map(|length| format!("{OTHER}{}", &good[..length]))
+                .to_vec(),
             // One half of the next pair.
-            "client.pem" => vec![OTHER.to_owned(), include_str!("certificates/version_1.pem").to_owned()],
+            "client.pem" => vec![
+                OTHER.to_owned(),
+                include_str!("certificates/version_1.pem").to_owned(),
+            ],
             _ => vec![OTHER_KEY.to_owned()],
         });
         for content in contents {
             holder.write(file, &content);
-            holder.reconnect().await.unwrap_or_else(|error| panic!("{file} with {content:?}: {error}"));
+            holder
+                .reconnect()
+                .await
+                .unwrap_or_else(|error| panic!("{file} with {content:?}: {error}"));
         }
         fs::remove_file(holder.case.directory.path().join(file)).unwrap();
-        holder.reconnect().await.unwrap_or_else(|error| panic!("without {file}: {error}"));
+        holder
+            .reconnect()
+            .await
+            .unwrap_or_else(|error| panic!("without {file}: {error}"));
         holder.write(file, &good);
     }
 }
@@ -211,9 +282,19 @@ async fn a_holder_keeps_its_lock_while_reading_a_certificate_file_hangs() {
     let holder = Holder::new().await;
     let path = holder.case.directory.path().join("ca.pem");
     fs::remove_file(&path).unwrap();
-    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    assert!(
+        std::process::Command::new("mkfifo")
+            .arg(&path)
+            .status()
+            .unwrap()
+            .success()
+    );
     // A reader of the pipe waits until this end is closed.
-    let writer = fs::File::options().read(true).write(true).open(&path).unwrap();
+    let writer = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .unwrap();
 
     let reconnected = holder.reconnect().await;
 

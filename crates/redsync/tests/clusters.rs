@@ -19,7 +19,8 @@ async fn connect(cluster: &Cluster) -> Redsync {
     builder.connect().await.expect("the cluster answers")
 }
 
-/// Makes all servers look as if they had not failed over for an hour, so that the first lock does not wait.
+/// Makes all servers look as if they had not failed over for an hour, so that the first lock does
+/// not wait.
 async fn settle(cluster: &Cluster) {
     let redsync = connect(cluster).await;
     // Each primary gets its marker when the client connects to it.
@@ -28,11 +29,20 @@ async fn settle(cluster: &Cluster) {
     }
     for server in primaries(cluster) {
         let keys = server.keys();
-        let key =
-            keys.iter().find(|key| key.ends_with(":redsync:marker")).expect("each primary has a marker");
+        let key = keys
+            .iter()
+            .find(|key| key.ends_with(":redsync:marker"))
+            .expect("each primary has a marker");
         let marker = server.get(key).unwrap();
         let (incarnation, stamped) = marker.split_once(' ').unwrap();
-        server.set(key, &format!("{incarnation} {}", stamped.parse::<u64>().unwrap() - 3_600_000_000), None);
+        server.set(
+            key,
+            &format!(
+                "{incarnation} {}",
+                stamped.parse::<u64>().unwrap() - 3_600_000_000
+            ),
+            None,
+        );
     }
 }
 
@@ -68,10 +78,15 @@ async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
     }
     // Releases of failed attempts run in the background.
     wait_until("only markers are left", EXPIRY / 2, || {
-        primaries(&cluster).flat_map(RedisServer::keys).all(|key| key.ends_with(":redsync:marker"))
+        primaries(&cluster)
+            .flat_map(RedisServer::keys)
+            .all(|key| key.ends_with(":redsync:marker"))
     });
 
-    let guards = [first.mutex("a").lock().await.unwrap(), first.mutex("b").lock().await.unwrap()];
+    let guards = [
+        first.mutex("a").lock().await.unwrap(),
+        first.mutex("b").lock().await.unwrap(),
+    ];
     let listed = first.list(&Search::everything()).await.unwrap();
     assert_eq!(listed.held().count(), 2, "{listed:?}");
     drop(guards);
@@ -90,15 +105,19 @@ async fn a_lock_survives_that_its_slot_moves_back_and_forth() {
         async move { mutex.lock().await }
     });
     let from = cluster.owner(slot);
-    wait_until("the waiter is in the queue", DEADLINE, || cluster.server(from).waiting("name") == 1);
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        cluster.server(from).waiting("name") == 1
+    });
     let to = another(from);
     for owner in [to, from, to] {
         cluster.move_slot(slot, owner);
         guard.extend().await.unwrap();
         assert!(!waiting.is_finished(), "two clients hold the lock");
-        wait_until("the waiter is in the queue on the new server", DEADLINE, || {
-            cluster.server(owner).waiting("name") == 1
-        });
+        wait_until(
+            "the waiter is in the queue on the new server",
+            DEADLINE,
+            || cluster.server(owner).waiting("name") == 1,
+        );
     }
     guard.unlock().await.unwrap();
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
@@ -110,7 +129,10 @@ async fn readers_extend_their_leases_while_their_slot_is_moving() {
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let read = redsync.rw_mutex("name").read().expiry(EXPIRY);
-    let (plain, fenced) = (read.lock().await.unwrap(), read.fenced().lock().await.unwrap());
+    let (plain, fenced) = (
+        read.lock().await.unwrap(),
+        read.fenced().lock().await.unwrap(),
+    );
     let slot = cluster.slot_of("name");
     let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
 
@@ -127,12 +149,22 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
     let cluster = Cluster::start();
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    let first = redsync.rw_mutex("name").read().fenced().expiry(EXPIRY).lock().await.unwrap();
+    let first = redsync
+        .rw_mutex("name")
+        .read()
+        .fenced()
+        .expiry(EXPIRY)
+        .lock()
+        .await
+        .unwrap();
     // A writer whose place has expired, and a reader behind it that asks by itself.
     let next = drawn_reader_token(&OwnerLabel::new("next").unwrap(), 0, true);
     let slot = cluster.slot_of("name");
     let server = cluster.server(cluster.owner(slot));
-    for (ticket, token, deadline) in [("1", "writer", 1_u64), ("2", next.as_str(), 9_000_000_000_000_000)] {
+    for (ticket, token, deadline) in [
+        ("1", "writer", 1_u64),
+        ("2", next.as_str(), 9_000_000_000_000_000),
+    ] {
         let place = format!("{token}\0{deadline}:1:8000:0:0:");
         server.command(&["ZADD", "{name}:redsync:line", ticket, token, ticket, &place]);
     }
@@ -141,7 +173,10 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
     first.unlock().await.unwrap();
 
     let ends = server.command(&["ZSCORE", "{name}:redsync:readers", next.as_str()]);
-    assert!(!matches!(ends, Reply::Nil | Reply::Error(_)), "the reader has no lease of its own: {ends:?}");
+    assert!(
+        !matches!(ends, Reply::Nil | Reply::Error(_)),
+        "the reader has no lease of its own: {ends:?}"
+    );
     moving.finish();
 }
 
@@ -149,29 +184,40 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
 fn detours(cluster: &Cluster) -> u64 {
     let of = |server: &RedisServer| {
         let errors = server.info("errorstats");
-        let tries =
-            errors.lines().find_map(|line| line.strip_prefix("errorstat_TRYAGAIN:count=")?.parse().ok());
+        let tries = errors
+            .lines()
+            .find_map(|line| line.strip_prefix("errorstat_TRYAGAIN:count=")?.parse().ok());
         tries.unwrap_or(0) + server.command_count("asking")
     };
     primaries(cluster).map(of).sum()
 }
 
-/// Runs `request` until it has been refused several times, then `end_move`. Returns the request's result.
+/// Runs `request` until it has been refused several times, then `end_move`. Returns the request's
+/// result.
 async fn through_move<T: Send + 'static>(
     cluster: &Cluster,
     request: impl Future<Output = T> + Send + 'static,
     end_move: impl FnOnce(),
 ) -> T {
     let (before, request) = (detours(cluster), tokio::spawn(request));
-    wait_until("the client tries again", DEADLINE, || detours(cluster) > before + 4 || request.is_finished());
-    assert!(!request.is_finished(), "the request has ended while the slot moves");
+    wait_until("the client tries again", DEADLINE, || {
+        detours(cluster) > before + 4 || request.is_finished()
+    });
+    assert!(
+        !request.is_finished(),
+        "the request has ended while the slot moves"
+    );
     end_move();
     request.await.unwrap()
 }
 
 /// A lock whose requests may take as long as the test.
 fn patient(redsync: &Redsync, name: &str) -> redsync::Mutex {
-    redsync.mutex(name).expiry(EXPIRY).timeout_factor(0.9).renew(false)
+    redsync
+        .mutex(name)
+        .expiry(EXPIRY)
+        .timeout_factor(0.9)
+        .renew(false)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,21 +233,37 @@ async fn a_request_outlasts_each_order_of_redirections() {
     // TRYAGAIN from the owner, then MOVED: it has only some of the keys that a release names.
     let guard = patient(&redsync, "a").lock().await.unwrap();
     let moving = begin_move("a");
-    through_move(&cluster, async move { guard.unlock().await }, || moving.finish()).await.unwrap();
+    through_move(&cluster, async move { guard.unlock().await }, || {
+        moving.finish()
+    })
+    .await
+    .unwrap();
 
     // ASK, TRYAGAIN from the importer, then MOVED.
     let guard = patient(&redsync, "b").lock().await.unwrap();
     let moving = begin_move("b");
     moving.move_key("b");
-    through_move(&cluster, async move { guard.unlock().await }, || moving.finish()).await.unwrap();
+    through_move(&cluster, async move { guard.unlock().await }, || {
+        moving.finish()
+    })
+    .await
+    .unwrap();
 
     // ASK, then MOVED from an importer that has given up. The owner keeps the slot.
     let (slot, mutex) = (cluster.slot_of("c"), patient(&redsync, "c"));
     let (owner, _moving) = (cluster.owner(slot), begin_move("c"));
-    let cancel =
-        |member| drop(cluster.server(member).command(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]));
+    let cancel = |member| {
+        drop(
+            cluster
+                .server(member)
+                .command(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]),
+        )
+    };
     cancel(another(owner));
-    let tried = through_move(&cluster, async move { mutex.try_lock().await }, || cancel(owner)).await;
+    let tried = through_move(&cluster, async move { mutex.try_lock().await }, || {
+        cancel(owner)
+    })
+    .await;
     assert!(tried.unwrap().is_some());
 
     // MOVED, then ASK from the new owner.
@@ -217,11 +279,20 @@ async fn a_cluster_that_is_down_is_not_answered_with_the_url_that_the_user_has_w
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let slot = cluster.slot_of("name");
-    cluster.server(cluster.owner(slot)).command(&["CLUSTER", "DELSLOTS", &slot.to_string()]);
+    cluster
+        .server(cluster.owner(slot))
+        .command(&["CLUSTER", "DELSLOTS", &slot.to_string()]);
 
-    let error = patient(&redsync, "name").try_lock().await.unwrap_err().to_string();
+    let error = patient(&redsync, "name")
+        .try_lock()
+        .await
+        .unwrap_err()
+        .to_string();
 
-    assert!(error.contains("CLUSTERDOWN") && !error.contains("in place of"), "{error}");
+    assert!(
+        error.contains("CLUSTERDOWN") && !error.contains("in place of"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,7 +300,11 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     let cluster = Cluster::start();
     settle(&cluster).await;
     let names: Vec<String> = (0..6).map(|number| format!("lock {number}")).collect();
-    let rivals = [connect(&cluster).await, connect(&cluster).await, connect(&cluster).await];
+    let rivals = [
+        connect(&cluster).await,
+        connect(&cluster).await,
+        connect(&cluster).await,
+    ];
     let is_over = Arc::new(AtomicBool::new(false));
     // How many clients have had their lock often enough.
     let served = Arc::new(AtomicUsize::new(0));
@@ -239,12 +314,20 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
         let held = Arc::new(AtomicBool::new(false));
         for rival in &rivals {
             let mutex = rival.mutex(name).expiry(EXPIRY).timeout_factor(0.5);
-            let (held, is_over, served) = (Arc::clone(&held), Arc::clone(&is_over), Arc::clone(&served));
+            let (held, is_over, served) =
+                (Arc::clone(&held), Arc::clone(&is_over), Arc::clone(&served));
             clients.push(tokio::spawn(async move {
                 let (mut acquired, mut slow) = (0, 0);
                 while !is_over.load(Ordering::Relaxed) {
-                    let guard = mutex.lock().await.expect("the slot moves, but the cluster is up");
-                    assert!(!held.swap(true, Ordering::SeqCst), "two clients hold {:?}", mutex.name());
+                    let guard = mutex
+                        .lock()
+                        .await
+                        .expect("the slot moves, but the cluster is up");
+                    assert!(
+                        !held.swap(true, Ordering::SeqCst),
+                        "two clients hold {:?}",
+                        mutex.name()
+                    );
                     tokio::task::yield_now().await;
                     held.store(false, Ordering::SeqCst);
                     match guard.unlock().await {
@@ -252,8 +335,11 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
                             acquired += 1;
                             served.fetch_add(usize::from(acquired == 6), Ordering::Relaxed);
                         }
-                        // Requests wait until the slot has moved, and a busy machine may take long for that.
-                        Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => slow += 1,
+                        // Requests wait until the slot has moved, and a busy machine may take long
+                        // for that.
+                        Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => {
+                            slow += 1
+                        }
                         Err(error) => panic!("the lease did not move with the slot: {error}"),
                     }
                 }
@@ -264,7 +350,9 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     }
     let (began, mut round) = (Instant::now(), 0);
     // On a busy machine, the clients need more moves for their turns.
-    while round < 30 || (served.load(Ordering::Relaxed) < clients.len() && began.elapsed() < 3 * DEADLINE) {
+    while round < 30
+        || (served.load(Ordering::Relaxed) < clients.len() && began.elapsed() < 3 * DEADLINE)
+    {
         let slot = cluster.slot_of(&names[round % names.len()]);
         cluster.move_slot(slot, another(cluster.owner(slot)));
         round += 1;
@@ -284,18 +372,53 @@ async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() 
     let redsync = connect(&cluster).await;
     let name_on = |owner: usize| {
         let names = (0..).map(|number| format!("name {number}"));
-        names.into_iter().find(|name| cluster.owner(cluster.slot_of(name)) == owner).unwrap()
+        names
+            .into_iter()
+            .find(|name| cluster.owner(cluster.slot_of(name)) == owner)
+            .unwrap()
     };
     let victim = cluster.owner(0);
     let (lost, kept) = (name_on(victim), name_on(another(victim)));
-    redsync.mutex(&lost).try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+    redsync
+        .mutex(&lost)
+        .try_lock()
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     cluster.kill_primary(victim);
-    redsync.mutex(&kept).try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+    redsync
+        .mutex(&kept)
+        .try_lock()
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     cluster.await_failover(victim);
-    let error = redsync.mutex(&lost).wait(Duration::from_secs(3)).lock().await.unwrap_err();
-    assert!(error.to_string().contains("restarted or took over"), "{error}");
-    redsync.mutex(&kept).try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+    let error = redsync
+        .mutex(&lost)
+        .wait(Duration::from_secs(3))
+        .lock()
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("restarted or took over"),
+        "{error}"
+    );
+    redsync
+        .mutex(&kept)
+        .try_lock()
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,36 +429,62 @@ async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over
     let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
 
     // It refuses nothing, so only the other servers can tell the client.
-    cluster.server(cluster.owner(cluster.slot_of("name"))).pause();
+    cluster
+        .server(cluster.owner(cluster.slot_of("name")))
+        .pause();
 
     let lost = timeout(EXPIRY + Duration::from_secs(1), guard.lost()).await;
-    assert!(lost.is_err(), "the new primary has not extended the lease in time");
+    assert!(
+        lost.is_err(),
+        "the new primary has not extended the lease in time"
+    );
     guard.unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: the address 127.0.0.2")]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux: the address 127.0.0.2"
+)]
 async fn locks_of_servers_without_names_are_taken_also_while_their_slots_move() {
     let cluster = Cluster::start();
     settle(&cluster).await;
     let set = |server: &RedisServer, name, value| {
         server.command(&["CONFIG", "SET", name, value]) == Reply::Status("OK".to_owned())
     };
-    if !primaries(&cluster).all(|server| set(server, "cluster-preferred-endpoint-type", "hostname")) {
+    if !primaries(&cluster).all(|server| set(server, "cluster-preferred-endpoint-type", "hostname"))
+    {
         return; // Redis 6 has no names.
     }
     // The client reaches the first server at another address than the others.
     let first = cluster.server(0);
-    assert!(set(first, "bind", "127.0.0.1 127.0.0.2") && set(first, "cluster-announce-ip", "127.0.0.2"));
+    assert!(
+        set(first, "bind", "127.0.0.1 127.0.0.2") && set(first, "cluster-announce-ip", "127.0.0.2")
+    );
     let url = format!("redis+cluster://127.0.0.2:{}", first.port());
-    let redsync = Redsync::builder().urls([url]).max_expiry(EXPIRY).connect().await.unwrap();
+    let redsync = Redsync::builder()
+        .urls([url])
+        .max_expiry(EXPIRY)
+        .connect()
+        .await
+        .unwrap();
 
     for number in 0..10 {
         let mutex = redsync.mutex(format!("lock {number}")).expiry(EXPIRY);
-        mutex.try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+        mutex
+            .try_lock()
+            .await
+            .unwrap()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
     let name = (0..).map(|number| format!("name {number}"));
-    let name = name.into_iter().find(|name| cluster.owner(cluster.slot_of(name)) == 0).unwrap();
+    let name = name
+        .into_iter()
+        .find(|name| cluster.owner(cluster.slot_of(name)) == 0)
+        .unwrap();
     let mutex = redsync.mutex(&name).expiry(EXPIRY);
     // The first server answers `ASK 5798 ?:PORT`, and `MOVED 5798 ?:PORT` later.
     let moving = cluster.begin_move(cluster.slot_of(&name), 1);
@@ -360,7 +509,10 @@ async fn a_server_without_a_cluster_is_named_as_such() {
     let url = server.url().replace("redis://", "redis+cluster://");
     let node = RedisNode::open(&url).unwrap();
     let fault = node.identity().await.unwrap_err().to_string();
-    assert!(fault.contains("this server is in no cluster; write redis://HOST"), "{fault}");
+    assert!(
+        fault.contains("this server is in no cluster; write redis://HOST"),
+        "{fault}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,16 +522,38 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
     let redsync = connect(&cluster).await;
     let first = cluster.owner(0);
     let name = (0..).map(|number| format!("name {number}"));
-    let name = name.into_iter().find(|name| cluster.owner(cluster.slot_of(name)) == first).unwrap();
+    let name = name
+        .into_iter()
+        .find(|name| cluster.owner(cluster.slot_of(name)) == first)
+        .unwrap();
     let mutex = redsync.mutex(&name).expiry(EXPIRY);
-    mutex.try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+    mutex
+        .try_lock()
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     let keys = cluster.server(first).keys();
-    let marker = keys.iter().find(|key| key.ends_with(":redsync:marker")).unwrap();
+    let marker = keys
+        .iter()
+        .find(|key| key.ends_with(":redsync:marker"))
+        .unwrap();
     cluster.move_slot(cluster.slot_of(marker), another(first));
     let error = mutex.try_lock().await.unwrap_err().to_string();
     assert!(error.contains("restarted or took over"), "{error}");
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    redsync.mutex(&name).expiry(EXPIRY).try_lock().await.unwrap().unwrap().unlock().await.unwrap();
+    redsync
+        .mutex(&name)
+        .expiry(EXPIRY)
+        .try_lock()
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }

@@ -1,5 +1,5 @@
-//! URLs and connections: every kind of address works, each server counts once, and no message contains a
-//! secret.
+//! URLs and connections: every kind of address works, each server counts once, and no message
+//! contains a secret.
 
 use std::error::Error as _;
 use std::fmt::Debug;
@@ -24,7 +24,9 @@ async fn lock_through(url: &str) -> Result<String, Error> {
 async fn tcp_works() {
     let server = RedisServer::start();
     lock_through(&server.url()).await.unwrap();
-    lock_through(&server.url().replace("redis://", "valkey://")).await.unwrap();
+    lock_through(&server.url().replace("redis://", "valkey://"))
+        .await
+        .unwrap();
     assert_eq!(server.command_count("del"), 2);
 }
 
@@ -37,7 +39,10 @@ async fn a_unix_socket_works() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_unix_socket_with_a_password_works() {
-    let server = RedisServer::builder().unix_socket_only().password("p@ss &?=#/").start();
+    let server = RedisServer::builder()
+        .unix_socket_only()
+        .password("p@ss &?=#/")
+        .start();
     lock_through(&server.unix_url()).await.unwrap();
 }
 
@@ -50,7 +55,10 @@ async fn tls_works() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_works() {
-    let server = RedisServer::builder().tls_mutual().password("secret").start();
+    let server = RedisServer::builder()
+        .tls_mutual()
+        .password("secret")
+        .start();
     lock_through(&server.tls_url()).await.unwrap();
     assert_eq!(server.command_count("del"), 1);
 }
@@ -72,8 +80,15 @@ async fn a_server_that_requires_a_certificate_refuses_a_client_without_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_an_unknown_authority_is_refused_with_the_cause() {
-    let (server, other) = (RedisServer::builder().tls().start(), RedisServer::builder().tls().start());
-    let url = format!("rediss://localhost:{}?ca={}/ca.pem", server.tls_port(), other.dir().display());
+    let (server, other) = (
+        RedisServer::builder().tls().start(),
+        RedisServer::builder().tls().start(),
+    );
+    let url = format!(
+        "rediss://localhost:{}?ca={}/ca.pem",
+        server.tls_port(),
+        other.dir().display()
+    );
 
     let (took, connected) = timed(Redsync::connect([&url])).await;
 
@@ -83,21 +98,33 @@ async fn a_certificate_of_an_unknown_authority_is_refused_with_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: the address 127.0.0.2")]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux: the address 127.0.0.2"
+)]
 async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
-    let server = RedisServer::builder().tls().config("bind", "127.0.0.1 127.0.0.2").start();
+    let server = RedisServer::builder()
+        .tls()
+        .config("bind", "127.0.0.1 127.0.0.2")
+        .start();
     let url = format!("rediss://127.0.0.2:{}?tls=insecure", server.tls_port());
     for _ in 0..2 {
         let redsync = Redsync::connect([&url]).await.unwrap();
         let warnings = redsync.health_warnings().await.unwrap();
         assert_contains(
             &format!("{warnings:?}"),
-            &["an attacker on the way can pretend to be this server", "ca=FILE"],
+            &[
+                "an attacker on the way can pretend to be this server",
+                "ca=FILE",
+            ],
         );
     }
 
     let both = format!("{url}&ca={}/ca.pem", server.dir().display());
-    assert_contains(&Redsync::connect([both]).await.unwrap_err().to_string(), &["ca=FILE has no use"]);
+    assert_contains(
+        &Redsync::connect([both]).await.unwrap_err().to_string(),
+        &["ca=FILE has no use"],
+    );
     let other = url.replace("insecure", "lax");
     assert_contains(
         &Redsync::connect([other]).await.unwrap_err().to_string(),
@@ -106,25 +133,39 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: the address 127.0.0.2")]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux: the address 127.0.0.2"
+)]
 async fn a_certificate_of_another_host_is_refused_with_the_cause() {
     // The machine answers on all of 127.0.0.0/8. The certificate is for 127.0.0.1 only.
-    let server = RedisServer::builder().tls().config("bind", "127.0.0.1 127.0.0.2").start();
+    let server = RedisServer::builder()
+        .tls()
+        .config("bind", "127.0.0.1 127.0.0.2")
+        .start();
     let url = server.tls_url().replace("localhost", "127.0.0.2");
 
     let error = Redsync::connect([url]).await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["cannot connect", "certificate", "127.0.0.2"]);
+    assert_contains(
+        &error.to_string(),
+        &["cannot connect", "certificate", "127.0.0.2"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tls_client_fails_on_a_plain_port_and_does_not_hang() {
     let server = RedisServer::builder().tls().start();
-    let url = server.tls_url().replace(&server.tls_port().to_string(), &server.port().to_string());
+    let url = server
+        .tls_url()
+        .replace(&server.tls_port().to_string(), &server.port().to_string());
 
     let (took, connected) = timed(Redsync::connect([&url])).await;
 
-    assert_contains(&connected.unwrap_err().to_string(), &["no quorum to connect", "localhost"]);
+    assert_contains(
+        &connected.unwrap_err().to_string(),
+        &["no quorum to connect", "localhost"],
+    );
     assert!(took < Duration::from_secs(5), "{took:?}");
 }
 
@@ -135,14 +176,19 @@ async fn a_plain_client_fails_on_a_tls_port_and_does_not_hang() {
 
     let (took, connected) = timed(Redsync::connect([&url])).await;
 
-    assert_contains(&connected.unwrap_err().to_string(), &["no quorum to connect", &url]);
+    assert_contains(
+        &connected.unwrap_err().to_string(),
+        &["no quorum to connect", &url],
+    );
     assert!(took < Duration::from_secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_number_is_used() {
     let server = RedisServer::start();
-    let redsync = Redsync::connect([format!("{}/3", server.url())]).await.unwrap();
+    let redsync = Redsync::connect([format!("{}/3", server.url())])
+        .await
+        .unwrap();
 
     let _guard = redsync.mutex("name").lock().await.unwrap();
 
@@ -153,7 +199,9 @@ async fn a_database_number_is_used() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_number_of_a_unix_socket_is_used() {
     let server = RedisServer::builder().unix_socket_only().start();
-    let redsync = Redsync::connect([format!("{}?db=3", server.unix_url())]).await.unwrap();
+    let redsync = Redsync::connect([format!("{}?db=3", server.unix_url())])
+        .await
+        .unwrap();
 
     let _guard = redsync.mutex("name").lock().await.unwrap();
 
@@ -174,15 +222,27 @@ async fn a_user_and_a_password_with_special_characters_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_string_works() {
-    let server = RedisServer::builder().password("p+w/d=").tls_mutual().start();
-    let plain = format!("{},password=p+w/d=,ssl=False,abortConnect=False", server.address());
+    let server = RedisServer::builder()
+        .password("p+w/d=")
+        .tls_mutual()
+        .start();
+    let plain = format!(
+        "{},password=p+w/d=,ssl=False,abortConnect=False",
+        server.address()
+    );
     lock_through(&plain).await.unwrap();
 
     let url = server.tls_url();
     let files = url.split_once('?').unwrap().1.replace('&', ",");
-    let with_tls = format!("localhost:{},password=p+w/d=,ssl=True,{files}", server.tls_port());
+    let with_tls = format!(
+        "localhost:{},password=p+w/d=,ssl=True,{files}",
+        server.tls_port()
+    );
     lock_through(&with_tls).await.unwrap();
-    assert_eq!(redsync::node::redacted(&with_tls), format!("rediss://localhost:{}", server.tls_port()));
+    assert_eq!(
+        redsync::node::redacted(&with_tls),
+        format!("rediss://localhost:{}", server.tls_port())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -210,7 +270,12 @@ async fn all_requests_share_one_connection() {
     }
 
     let clients = server.command(&["CLIENT", "LIST"]);
-    assert_eq!(clients.text().matches(" resp=3").count(), 1, "{}", clients.text());
+    assert_eq!(
+        clients.text().matches(" resp=3").count(),
+        1,
+        "{}",
+        clients.text()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,7 +284,11 @@ async fn the_error_names_a_closed_port_and_the_cause() {
 
     assert_contains(
         &error.to_string(),
-        &["no quorum to connect", "redis://127.0.0.1:1", "connection refused"],
+        &[
+            "no quorum to connect",
+            "redis://127.0.0.1:1",
+            "connection refused",
+        ],
     );
 }
 
@@ -229,7 +298,10 @@ async fn the_error_names_a_host_that_does_not_resolve() {
 
     let error = connected.unwrap_err();
     let message = error.to_string();
-    assert_contains(&message, &["no quorum to connect", "redis://no-such-host.invalid"]);
+    assert_contains(
+        &message,
+        &["no quorum to connect", "redis://no-such-host.invalid"],
+    );
     // An unreachable resolver can take longer than the request deadline.
     let is_slow_resolver = matches!(error.nodes(), [NodeError::Timeout { .. }]);
     assert!(is_slow_resolver || message.contains("lookup"), "{message}");
@@ -240,7 +312,9 @@ async fn the_error_names_a_host_that_does_not_resolve() {
 async fn a_url_listed_twice_is_refused_and_named() {
     let server = RedisServer::start();
 
-    let error = Redsync::connect([server.url(), server.url()]).await.unwrap_err();
+    let error = Redsync::connect([server.url(), server.url()])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
     assert_contains(&error.to_string(), &[&server.url(), "is listed twice"]);
@@ -250,10 +324,15 @@ async fn a_url_listed_twice_is_refused_and_named() {
 async fn a_server_listed_by_port_and_by_socket_is_refused_and_both_are_named() {
     let server = RedisServer::start();
 
-    let error = Redsync::connect([server.url(), server.unix_url()]).await.unwrap_err();
+    let error = Redsync::connect([server.url(), server.unix_url()])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
-    assert_contains(&error.to_string(), &[&server.url(), &server.unix_url(), "are the same server"]);
+    assert_contains(
+        &error.to_string(),
+        &[&server.url(), &server.unix_url(), "are the same server"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,10 +342,15 @@ async fn a_server_listed_by_number_and_by_name_is_refused_and_both_are_named() {
     // Otherwise `connect` may return at a majority before the name is resolved.
     other.pause();
 
-    let error = Redsync::connect([server.url(), other.url(), by_name.clone()]).await.unwrap_err();
+    let error = Redsync::connect([server.url(), other.url(), by_name.clone()])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
-    assert_contains(&error.to_string(), &[&server.url(), &by_name, "are the same server"]);
+    assert_contains(
+        &error.to_string(),
+        &[&server.url(), &by_name, "are the same server"],
+    );
     assert!(!error.to_string().contains(&other.url()), "{error}");
 }
 
@@ -275,7 +359,9 @@ async fn two_databases_of_one_server_are_refused() {
     let server = RedisServer::start();
     let third = format!("{}/3", server.url());
 
-    let error = Redsync::connect([server.url(), third.clone()]).await.unwrap_err();
+    let error = Redsync::connect([server.url(), third.clone()])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
     assert_contains(&error.to_string(), &[&server.url(), &third]);
@@ -292,13 +378,18 @@ async fn a_duplicate_server_that_answers_late_does_not_vote() {
     let redsync = builder.connect().await.unwrap();
     proxy.delay(Duration::from_millis(150));
     let mutex = redsync.mutex("name").fail_fast(false);
-    for mutex in [mutex.clone(), mutex.wait(Wait::tries(32).retry_delay(Duration::from_millis(50)))] {
+    for mutex in [
+        mutex.clone(),
+        mutex.wait(Wait::tries(32).retry_delay(Duration::from_millis(50))),
+    ] {
         let guard = mutex.lock().await.unwrap();
         guard.unlock().await.unwrap();
     }
     let health_warnings = redsync.health_warnings().await.unwrap();
     assert!(
-        health_warnings.iter().any(|warning| warning.to_string().contains("is the same server as another")),
+        health_warnings.iter().any(|warning| warning
+            .to_string()
+            .contains("is the same server as another")),
         "{health_warnings:?}"
     );
     // With one server down, the other would be a majority if it voted twice.
@@ -372,7 +463,12 @@ async fn errors_do_not_show_passwords() {
         assert_error_keeps_secret(&error);
 
         let redsync = Redsync::builder().urls([&url]).build().unwrap();
-        let error = redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err();
+        let error = redsync
+            .mutex("name")
+            .wait(Wait::tries(1))
+            .lock()
+            .await
+            .unwrap_err();
         assert_error_keeps_secret(&error);
     }
 }
@@ -381,8 +477,12 @@ async fn errors_do_not_show_passwords() {
 async fn an_error_about_a_node_listed_twice_does_not_show_passwords() {
     let server = RedisServer::builder().password(SECRET).start();
 
-    let twice = Redsync::connect([server.url(), server.url()]).await.unwrap_err();
-    let two_ways = Redsync::connect([server.url(), server.unix_url()]).await.unwrap_err();
+    let twice = Redsync::connect([server.url(), server.url()])
+        .await
+        .unwrap_err();
+    let two_ways = Redsync::connect([server.url(), server.unix_url()])
+        .await
+        .unwrap_err();
 
     assert_error_keeps_secret(&twice);
     assert_error_keeps_secret(&two_ways);
@@ -397,14 +497,15 @@ async fn assert_refused_without_password(url: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_in_the_parameters_of_a_refused_url_is_not_shown() {
-    assert_refused_without_password("redis+unix:///run/redis.sock?password=p@hunter2&colour=red").await;
+    assert_refused_without_password("redis+unix:///run/redis.sock?password=p@hunter2&colour=red")
+        .await;
     assert_refused_without_password("redis://127.0.0.1:1?password=p@hunter2&colour=red").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_that_was_not_percent_encoded_is_not_shown() {
-    // In a URL, the host ends at the first / or ?. The rest of the password looks like a database or a
-    // parameter.
+    // In a URL, the host ends at the first / or ?. The rest of the password looks like a database
+    // or a parameter.
     assert_refused_without_password("redis://ann:12/hunter2@127.0.0.1").await;
     assert_refused_without_password("redis://ann:12?hunter2@127.0.0.1").await;
     assert_refused_without_password("redis://ann:12#hunter2@127.0.0.1").await;
@@ -416,7 +517,11 @@ async fn a_certificate_file_may_vanish_before_the_first_connection() {
     let copy = tempfile::tempdir().unwrap();
     let ca = copy.path().join("ca.pem");
     fs::copy(server.dir().join("ca.pem"), &ca).unwrap();
-    let url = format!("rediss://localhost:{}?ca={}", server.tls_port(), ca.display());
+    let url = format!(
+        "rediss://localhost:{}?ca={}",
+        server.tls_port(),
+        ca.display()
+    );
     let redsync = Redsync::builder().urls([url]).build().unwrap();
 
     fs::remove_file(&ca).unwrap();
@@ -427,7 +532,9 @@ async fn a_certificate_file_may_vanish_before_the_first_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_names_a_missing_certificate_file() {
-    let error = Redsync::connect(["rediss://localhost:1?ca=/no/such/file"]).await.unwrap_err();
+    let error = Redsync::connect(["rediss://localhost:1?ca=/no/such/file"])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::InvalidUrl(_)), "{error:?}");
     assert_contains(&error.to_string(), &["cannot read /no/such/file"]);
@@ -440,7 +547,9 @@ async fn a_certificate_file_without_a_certificate_is_refused_and_named() {
     fs::write(&file, "").unwrap();
     let file = file.display().to_string();
 
-    let error = Redsync::connect([format!("rediss://localhost:1?ca={file}")]).await.unwrap_err();
+    let error = Redsync::connect([format!("rediss://localhost:1?ca={file}")])
+        .await
+        .unwrap_err();
 
     assert_contains(&error.to_string(), &[&file]);
 }
@@ -455,10 +564,20 @@ async fn shutdown_does_not_wait_for_a_node_that_was_never_reachable() {
     let builder = Redsync::builder().restart_guard(false).urls(urls);
     let redsync = builder.connect().await.unwrap();
 
-    redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     let (took, is_done) = timed(redsync.shutdown()).await;
-    assert!(is_done && took < Duration::from_secs(2), "{is_done} after {took:?}");
+    assert!(
+        is_done && took < Duration::from_secs(2),
+        "{is_done} after {took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -467,14 +586,17 @@ async fn a_key_with_a_large_value_is_taken_and_breaks_one_connection_at_most() {
     server.command(&["SET", "large", &"x".repeat(2 << 20)]);
     let redsync = connect_to(&server).await;
     let other = redsync.mutex("other").lock().await.unwrap();
-    // The client reads the first answer and closes the connection, because SET returns the whole value.
+    // The client reads the first answer and closes the connection, because SET returns the whole
+    // value.
     let _ = redsync.mutex("large").try_lock().await;
     // After this request, the client has a connection again.
     redsync.inspect("large").await.unwrap();
     // Each `info` call makes a connection of its own.
     let connections = || {
         let stats = server.info("stats");
-        let warning = stats.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
+        let warning = stats
+            .lines()
+            .find_map(|line| line.strip_prefix("total_connections_received:"));
         warning.unwrap().trim().parse::<u64>().unwrap()
     };
     let before = connections();
@@ -484,8 +606,17 @@ async fn a_key_with_a_large_value_is_taken_and_breaks_one_connection_at_most() {
         assert!(large.clone().fenced().try_lock().await.unwrap().is_none());
     }
     assert!(
-        redsync.inspect("large").await.unwrap().holder().is_some_and(|holder| holder.token().len() == 513)
+        redsync
+            .inspect("large")
+            .await
+            .unwrap()
+            .holder()
+            .is_some_and(|holder| holder.token().len() == 513)
     );
-    assert_eq!(connections(), before + 1, "only the connection of this INFO call");
+    assert_eq!(
+        connections(),
+        before + 1,
+        "only the connection of this INFO call"
+    );
     other.unlock().await.unwrap();
 }

@@ -1,4 +1,5 @@
-//! Idle connections that a server closes, error messages with secrets, and other edge cases of connecting.
+//! Idle connections that a server closes, error messages with secrets, and other edge cases of
+//! connecting.
 
 use std::time::Duration;
 
@@ -10,12 +11,21 @@ const EXPIRY: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn an_idle_connection_that_the_server_closed_fails_no_request() {
-    let servers: Vec<RedisServer> =
-        (0..3).map(|_| RedisServer::builder().config("timeout", "1").start()).collect();
+    let servers: Vec<RedisServer> = (0..3)
+        .map(|_| RedisServer::builder().config("timeout", "1").start())
+        .collect();
     let redsync = connect(&servers).await;
     let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
-    let is_closed = |server: &RedisServer| !server.command(&["CLIENT", "LIST"]).text().contains("resp=3");
-    wait_until_async("the servers have closed idle connections", || servers.iter().all(is_closed)).await;
+    let is_closed = |server: &RedisServer| {
+        !server
+            .command(&["CLIENT", "LIST"])
+            .text()
+            .contains("resp=3")
+    };
+    wait_until_async("the servers have closed idle connections", || {
+        servers.iter().all(is_closed)
+    })
+    .await;
     // The runtime must have seen that: once for its sockets, and once for the connections' tasks.
     for _ in 0..4 {
         tokio::task::yield_now().await;
@@ -42,7 +52,9 @@ async fn errors_omit_a_password_that_the_server_quotes() {
 
 #[tokio::test]
 async fn errors_omit_a_token_that_the_server_quotes() {
-    let server = RedisServer::builder().config("rename-command", "SET \"\"").start();
+    let server = RedisServer::builder()
+        .config("rename-command", "SET \"\"")
+        .start();
     let redsync = Redsync::connect([server.url()]).await.unwrap();
     let mutex = redsync.mutex("name").token_fn(|| "hunter2".into());
 
@@ -63,7 +75,10 @@ async fn connect_finds_a_duplicate_server_beside_a_hung_node() {
 
     let error = connected.unwrap_err();
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error}");
-    assert!(took < Duration::from_millis(900), "{took:?}: the hung node delayed the error");
+    assert!(
+        took < Duration::from_millis(900),
+        "{took:?}: the hung node delayed the error"
+    );
 }
 
 #[tokio::test]
@@ -81,10 +96,22 @@ async fn a_hung_minority_delays_connecting_by_less_than_900_ms() {
 async fn the_client_retries_the_release_of_a_lease_after_the_node_resumes() {
     let server = RedisServer::builder().persistent().start();
     let redsync = Redsync::connect([server.url()]).await.unwrap();
-    let lease = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap().into_lease();
+    let lease = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
     server.pause();
 
-    let error = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.001).release(&lease).await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(0.001)
+        .release(&lease)
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     server.resume();
 
@@ -93,7 +120,10 @@ async fn the_client_retries_the_release_of_a_lease_after_the_node_resumes() {
 
 #[test]
 fn locking_without_a_runtime_returns_an_error() {
-    let redsync = Redsync::builder().urls(["redis://127.0.0.1:1"]).build().unwrap();
+    let redsync = Redsync::builder()
+        .urls(["redis://127.0.0.1:1"])
+        .build()
+        .unwrap();
     let mutex = redsync.mutex("name");
     let mut locking = Box::pin(mutex.lock());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -109,7 +139,11 @@ fn locking_without_a_runtime_returns_an_error() {
 #[tokio::test]
 async fn lock_unless_returns_cancelled_if_the_signal_is_already_complete() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
-    let error = redsync.mutex("name").lock_unless(std::future::ready(())).await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .lock_unless(std::future::ready(()))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Cancelled);
 }
 
@@ -117,7 +151,10 @@ async fn lock_unless_returns_cancelled_if_the_signal_is_already_complete() {
 async fn wait_until_async(what: &str, mut condition: impl FnMut() -> bool) {
     let end = std::time::Instant::now() + DEADLINE;
     while !condition() {
-        assert!(std::time::Instant::now() < end, "timed out waiting until {what}");
+        assert!(
+            std::time::Instant::now() < end,
+            "timed out waiting until {what}"
+        );
         // The server sends no event for this condition.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

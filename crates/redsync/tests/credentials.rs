@@ -11,7 +11,9 @@ use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, wait_until};
 use crate::support::{DEADLINE, assert_contains, over, with_causes};
 
 fn server() -> RedisServer {
-    RedisServer::builder().user("app", "token-one", "~* &* +@all").start()
+    RedisServer::builder()
+        .user("app", "token-one", "~* &* +@all")
+        .start()
 }
 
 /// Ends the user's connections, and extends the lock on a new one.
@@ -30,7 +32,12 @@ fn by_function(address: &str) -> (Redsync, Arc<Mutex<Option<&'static str>>>) {
     let builder = Redsync::builder().urls([&name]).credentials(move |node| {
         assert_eq!(node, name);
         let password = *shared.lock().unwrap();
-        async move { Ok(Credentials::new("app", password.ok_or("the vault is sealed")?)) }
+        async move {
+            Ok(Credentials::new(
+                "app",
+                password.ok_or("the vault is sealed")?,
+            ))
+        }
     });
     (builder.build().unwrap(), cell)
 }
@@ -40,8 +47,17 @@ async fn a_holder_keeps_its_lock_while_the_password_in_a_file_changes() {
     let server = server();
     let file = server.dir().join("token");
     fs::write(&file, "token-one\n").unwrap();
-    let redsync = over([format!("redis://app@{}?password_file={}", server.address(), file.display())]);
-    let guard = redsync.mutex("name").timeout_factor(0.25).lock().await.unwrap();
+    let redsync = over([format!(
+        "redis://app@{}?password_file={}",
+        server.address(),
+        file.display()
+    )]);
+    let guard = redsync
+        .mutex("name")
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
 
     for half_done in ["", "token-two\r\n"] {
         // The file is being written, or is ahead of the server.
@@ -66,10 +82,15 @@ async fn an_open_connection_logs_in_again_once_when_the_credentials_change() {
 
     *password.lock().unwrap() = Some("token-two");
 
-    wait_until("the client logs in again", DEADLINE, || front.command_count("AUTH") > 0);
+    wait_until("the client logs in again", DEADLINE, || {
+        front.command_count("AUTH") > 0
+    });
     // Long enough for a further reading of the credentials.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(["AUTH", "HELLO"].map(|command| front.command_count(command)), [1, 1]);
+    assert_eq!(
+        ["AUTH", "HELLO"].map(|command| front.command_count(command)),
+        [1, 1]
+    );
     guard.unlock().await.unwrap();
 }
 
@@ -77,13 +98,21 @@ async fn an_open_connection_logs_in_again_once_when_the_credentials_change() {
 async fn a_failing_function_matters_only_before_the_first_login() {
     let server = server();
     let (redsync, password) = by_function(&server.address());
-    let guard = redsync.mutex("name").timeout_factor(0.25).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
     *password.lock().unwrap() = None;
     survives_a_new_connection(&server, &guard).await;
 
     let (redsync, password) = by_function(&server.address());
     *password.lock().unwrap() = None;
-    assert_contains(&redsync.check_nodes().await.unwrap_err().to_string(), &["the vault is sealed"]);
+    assert_contains(
+        &redsync.check_nodes().await.unwrap_err().to_string(),
+        &["the vault is sealed"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +124,9 @@ async fn a_waiter_outlasts_a_password_that_arrives_after_the_server_has_changed(
     server.command(&["CLIENT", "KILL", "USER", "app"]);
     let mutex = redsync.mutex("name");
     let waiter = tokio::spawn(async move { mutex.lock().await });
-    wait_until("the old password is refused", DEADLINE, || server.command_count("hello") > 2);
+    wait_until("the old password is refused", DEADLINE, || {
+        server.command_count("hello") > 2
+    });
 
     *password.lock().unwrap() = Some("token-two");
 
@@ -107,30 +138,46 @@ async fn a_slow_function_replaces_a_token_that_has_expired_without_a_connection(
     let server = server();
     let password = Arc::new(Mutex::new("token-one"));
     let shared = Arc::clone(&password);
-    let builder = Redsync::builder().urls([format!("redis://{}", server.address())]).credentials(move |_| {
-        let password = *shared.lock().unwrap();
-        async move {
-            // Longer than a new connection waits if it has former credentials.
-            tokio::time::sleep(Duration::from_millis(800)).await;
-            Ok(Credentials::new("app", password))
-        }
-    });
+    let builder = Redsync::builder()
+        .urls([format!("redis://{}", server.address())])
+        .credentials(move |_| {
+            let password = *shared.lock().unwrap();
+            async move {
+                // Longer than a new connection waits if it has former credentials.
+                tokio::time::sleep(Duration::from_millis(800)).await;
+                Ok(Credentials::new("app", password))
+            }
+        });
     let redsync = builder.connect().await.unwrap();
     server.command(&["ACL", "SETUSER", "app", "resetpass", ">token-two"]);
     server.command(&["CLIENT", "KILL", "USER", "app"]);
     *password.lock().unwrap() = "token-two";
 
-    redsync.mutex("name").wait(DEADLINE).lock().await.unwrap().unlock().await.unwrap();
+    redsync
+        .mutex("name")
+        .wait(DEADLINE)
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_whose_login_has_ended_is_replaced() {
     let is_logged_out = Arc::new(Mutex::new(true));
     let server = Liar::start(move |stage, _| {
-        let is_refused = stage == Stage::Extend && std::mem::take(&mut *is_logged_out.lock().unwrap());
+        let is_refused =
+            stage == Stage::Extend && std::mem::take(&mut *is_logged_out.lock().unwrap());
         is_refused.then(|| Lie::Reply(b"-NOAUTH Authentication required.\r\n".to_vec()))
     });
-    let guard = over([server.url()]).mutex("name").timeout_factor(0.25).lock().await.unwrap();
+    let guard = over([server.url()])
+        .mutex("name")
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
     guard.extend().await.unwrap();
     assert_eq!(server.connections(), 2);
 }
@@ -139,7 +186,11 @@ async fn a_connection_whose_login_has_ended_is_replaced() {
 async fn a_wrong_or_missing_password_file_fails_at_once_and_shows_no_secret() {
     let server = server();
     let file = server.dir().join("hunter2");
-    let url = format!("redis://app@{}?password_file={}", server.address(), file.display());
+    let url = format!(
+        "redis://app@{}?password_file={}",
+        server.address(),
+        file.display()
+    );
     for said in ["password_file=", "wrong user or password"] {
         let error = over([url.clone()]).mutex("name").lock().await.unwrap_err();
         assert_eq!(error.remedy(), Some(Remedy::Access), "{error}");
@@ -156,12 +207,21 @@ async fn a_holder_keeps_its_lock_while_the_function_panics() {
     let shared = Arc::clone(&is_broken);
     let builder = Redsync::builder().urls(server.url()).credentials(move |_| {
         assert!(
-            !*shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner),
+            !*shared
+                .lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner),
             "the test asked for this"
         );
         async { Ok(Credentials::new("app", "token-one")) }
     });
-    let guard = builder.build().unwrap().mutex("name").timeout_factor(0.25).lock().await.unwrap();
+    let guard = builder
+        .build()
+        .unwrap()
+        .mutex("name")
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
 
     *is_broken.lock().unwrap() = true;
 

@@ -8,27 +8,56 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[test]
 fn every_test_that_the_safety_page_names_exists() {
-    let code = files(&Path::new(ROOT).join("crates"), "rs").iter().map(read).collect::<String>();
+    let code = files(&Path::new(ROOT).join("crates"), "rs")
+        .iter()
+        .map(read)
+        .collect::<String>();
     let page = read(Path::new(ROOT).join("docs/internals/safety-tests.md"));
     let tests: Vec<&str> = quoted(&page).filter(|text| is_test_name(text)).collect();
-    assert!(tests.len() > 80, "the page names only {} tests", tests.len());
-    let missing: Vec<_> = tests.iter().filter(|name| !code.contains(&format!("fn {name}("))).collect();
-    assert!(missing.is_empty(), "docs/internals/safety-tests.md names missing tests: {missing:#?}");
+    assert!(
+        tests.len() > 80,
+        "the page names only {} tests",
+        tests.len()
+    );
+    let missing: Vec<_> = tests
+        .iter()
+        .filter(|name| !code.contains(&format!("fn {name}(")))
+        .collect();
+    assert!(
+        missing.is_empty(),
+        "docs/internals/safety-tests.md names missing tests: {missing:#?}"
+    );
 }
 
 #[test]
 fn every_file_that_a_page_names_exists() {
-    let front = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| Path::new(ROOT).join(name));
-    for page in files(&Path::new(ROOT).join("docs"), "md").into_iter().chain(front) {
+    let front =
+        ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| Path::new(ROOT).join(name));
+    for page in files(&Path::new(ROOT).join("docs"), "md")
+        .into_iter()
+        .chain(front)
+    {
         let text = read(&page);
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', '#']).next());
         for name in links.filter(|link| !link.is_empty() && !link.contains("://")) {
             let file = page.parent().expect("a page is in a directory").join(name);
-            assert!(file.exists(), "{} names a missing file: {name}", page.display());
+            assert!(
+                file.exists(),
+                "{} names a missing file: {name}",
+                page.display()
+            );
         }
         for file in quoted(&text).filter_map(|text| text.strip_prefix("T/")) {
             let file = Path::new(ROOT).join("crates/redsync/tests").join(file);
-            assert!(file.exists(), "{} names a missing file: {}", page.display(), file.display());
+            assert!(
+                file.exists(),
+                "{} names a missing file: {}",
+                page.display(),
+                file.display()
+            );
         }
     }
 }
@@ -37,20 +66,33 @@ fn every_file_that_a_page_names_exists() {
 fn every_rust_block_of_a_page_is_compiled() {
     let doc_tests = read(Path::new(ROOT).join("crates/redsync/src/doctests.rs"));
     for page in files(&Path::new(ROOT).join("docs"), "md") {
-        let name = page.file_name().and_then(|name| name.to_str()).expect("names are text");
+        let name = page
+            .file_name()
+            .and_then(|name| name.to_str())
+            .expect("names are text");
         // The tests in `recipes/` compile and run the code of the fencing page.
         let is_compiled = name == "fencing.md" || doc_tests.contains(&format!("docs/{name}\""));
-        assert!(is_compiled || !read(&page).contains("```rust"), "add docs/{name} to src/doctests.rs");
+        assert!(
+            is_compiled || !read(&page).contains("```rust"),
+            "add docs/{name} to src/doctests.rs"
+        );
     }
 }
 
 #[test]
 fn every_file_of_tests_is_in_a_program() {
-    for package in ["crates/redsync", "crates/redsync-cli"].map(|package| Path::new(ROOT).join(package)) {
-        let (main, manifest) = (read(package.join("tests/main.rs")), read(package.join("Cargo.toml")));
+    for package in
+        ["crates/redsync", "crates/redsync-cli"].map(|package| Path::new(ROOT).join(package))
+    {
+        let (main, manifest) = (
+            read(package.join("tests/main.rs")),
+            read(package.join("Cargo.toml")),
+        );
         for file in fs::read_dir(package.join("tests")).unwrap() {
             let file = file.unwrap().file_name().into_string().unwrap();
-            let Some(name) = file.strip_suffix(".rs").filter(|name| *name != "main") else { continue };
+            let Some(name) = file.strip_suffix(".rs").filter(|name| *name != "main") else {
+                continue;
+            };
             assert!(
                 main.contains(&format!("mod {name};"))
                     || manifest.contains(&format!("[[test]]\nname = \"{name}\"")),
@@ -65,19 +107,27 @@ fn every_test_that_reads_proc_is_marked_for_linux() {
     let mut unmarked = Vec::new();
     for file in files(&Path::new(ROOT).join("crates"), "rs") {
         let (name, code) = (file.file_stem().unwrap().to_string_lossy(), read(&file));
-        if !file.iter().any(|part| part == "tests") || code.contains("#![cfg(target_os = \"linux\")]") {
+        if !file.iter().any(|part| part == "tests")
+            || code.contains("#![cfg(target_os = \"linux\")]")
+        {
             continue;
         }
-        // An item's closing brace stands in the first column. One that names the system takes care of itself.
-        let items = code.split("\n}\n").map(|item| item.lines().filter(|it| !it.trim().starts_with("//")));
+        // An item's closing brace stands in the first column. One that names the system takes care
+        // of itself.
+        let items = code
+            .split("\n}\n")
+            .map(|item| item.lines().filter(|it| !it.trim().starts_with("//")));
         let items = items.map(|lines| lines.collect::<Vec<_>>().join("\n"));
-        let is_marked = |item: &String| item.contains("target_os = \"linux\"") || item.contains("#[ignore");
+        let is_marked =
+            |item: &String| item.contains("target_os = \"linux\"") || item.contains("#[ignore");
         let items: Vec<String> = items.filter(|item| !is_marked(item)).collect();
         // Each function that names one of these is added to them.
         let (mut signs, mut next) = (vec!["/proc/".to_owned()], 0);
         while let Some(sign) = signs.get(next).cloned() {
             next += 1;
-            let uses = items.iter().flat_map(|item| item.match_indices(&sign).map(|(at, _)| &item[..at]));
+            let uses = items
+                .iter()
+                .flat_map(|item| item.match_indices(&sign).map(|(at, _)| &item[..at]));
             for (before, rest) in uses.filter_map(|before| before.rsplit_once("fn ")) {
                 let function = format!("{}(", rest.split(['(', '<']).next().unwrap());
                 if !rest.is_empty() && !signs.contains(&function) {
@@ -97,7 +147,8 @@ fn every_test_that_reads_proc_is_marked_for_linux() {
 
 /// Returns the texts in backticks, without those that contain a line break.
 fn quoted(page: &str) -> impl Iterator<Item = &str> {
-    page.lines().flat_map(|line| line.split('`').skip(1).step_by(2))
+    page.lines()
+        .flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
 /// True for texts such as `a_majority_is_more_than_half`.

@@ -1,4 +1,5 @@
-//! Futures dropped at random await points, under load. Another client can always take the lock afterwards.
+//! Futures dropped at random await points, under load. Another client can always take the lock
+//! afterwards.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,9 +20,13 @@ const ROUNDS: usize = 125;
 /// What a busy machine may add to the time that the other client waits.
 const TOLERANCE: Duration = Duration::from_secs(3);
 
-/// Polls `future` up to `polls` times with short pauses, and drops it then. Returns its output if it
-/// completes.
-async fn dropped_after<T>(polls: usize, chance: &mut StdRng, future: impl Future<Output = T>) -> Option<T> {
+/// Polls `future` up to `polls` times with short pauses, and drops it then. Returns its output if
+/// it completes.
+async fn dropped_after<T>(
+    polls: usize,
+    chance: &mut StdRng,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     let mut future = pin!(future);
     for _ in 0..polls {
         let polled = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
@@ -62,11 +67,13 @@ async fn one_round(
         1 => {
             let guard = mutex.lock().await?;
             let extending = async { guard.extend().await };
-            dropped.extensions += usize::from(dropped_after(polls, chance, extending).await.is_none());
+            dropped.extensions +=
+                usize::from(dropped_after(polls, chance, extending).await.is_none());
         }
         2 => {
             let guard = mutex.lock().await?;
-            dropped.unlocks += usize::from(dropped_after(polls, chance, guard.unlock()).await.is_none());
+            dropped.unlocks +=
+                usize::from(dropped_after(polls, chance, guard.unlock()).await.is_none());
         }
         _ => {
             let guard = mutex.lock().await?;
@@ -83,8 +90,10 @@ async fn one_round(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_client_gets_the_lock_after_any_dropped_future() {
-    let seed =
-        std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random::<u64>);
+    let seed = std::env::var("SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or_else(rand::random::<u64>);
     println!("SEED={seed}");
     let servers = servers(3);
     let (redsync, rivals) = (connect(&servers).await, connect(&servers).await);
@@ -93,7 +102,12 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
         let redsync = redsync.clone();
         load.spawn(async move {
             loop {
-                redsync.mutex(format!("load:{task}")).lock().await?.unlock().await?;
+                redsync
+                    .mutex(format!("load:{task}"))
+                    .lock()
+                    .await?
+                    .unlock()
+                    .await?;
             }
             #[expect(unreachable_code, reason = "says what the errors are")]
             Ok::<(), Error>(())
@@ -109,11 +123,16 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
             let mut longest = Duration::ZERO;
             for round in 0..redsync_testkit::repetitions(25, ROUNDS) {
                 let name = format!("dropped:{task}:{}", round % 10);
-                one_round(&redsync, &name, &mut chance, &mut dropped).await.unwrap();
+                one_round(&redsync, &name, &mut chance, &mut dropped)
+                    .await
+                    .unwrap();
                 let begun = Instant::now();
                 let rival = rivals.mutex(&name).expiry(EXPIRY).timeout_factor(0.5);
-                let [in_queue, polling] =
-                    both_ways(&rival, Wait::up_to(EXPIRY + TOLERANCE), Duration::from_millis(2));
+                let [in_queue, polling] = both_ways(
+                    &rival,
+                    Wait::up_to(EXPIRY + TOLERANCE),
+                    Duration::from_millis(2),
+                );
                 let rival = if chance.random() { in_queue } else { polling };
                 let locked: Result<Guard, Error> = rival.lock().await;
                 locked.unwrap().unlock().await.unwrap();
@@ -136,7 +155,9 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
     println!("{all:?}; the longest wait of a rival: {longest:?}");
     let least = redsync_testkit::repetitions(3, 50);
     assert!(
-        [all.locks, all.extensions, all.unlocks, all.runs].iter().all(|dropped| *dropped > least),
+        [all.locks, all.extensions, all.unlocks, all.runs]
+            .iter()
+            .all(|dropped| *dropped > least),
         "{all:?}"
     );
     assert!(longest < EXPIRY + TOLERANCE);

@@ -38,7 +38,8 @@ enum Way {
     ThreadEnds,
     /// The runtime ends by `shutdown_background`, and the same thread calls redsync in another one.
     ClosesInBackground,
-    /// As `MainReturns`, with a lock delay of [`DELAY`]. The lock counts as free if only that is left.
+    /// As `MainReturns`, with a lock delay of [`DELAY`]. The lock counts as free if only that is
+    /// left.
     MainReturnsWithDelay,
 }
 
@@ -61,8 +62,8 @@ enum Stage {
 
 /// From which stage on the lock is free, for the kinds `Async`, `SpawnBlocking` and `RunBlocking`.
 ///
-/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names these
-/// rows. With several workers, `NextRuntime` and `ThreadEnds` are like `RuntimeCloses`.
+/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names
+/// these rows. With several workers, `NextRuntime` and `ThreadEnds` are like `RuntimeCloses`.
 const TABLE: [(Way, [Stage; 3]); 12] = {
     use Stage::{Cut, Done, Exit};
     [
@@ -96,7 +97,13 @@ fn the_next_holder_may_start_when_the_table_says() {
     if let Ok(row) = env::var(ROW) {
         let words: Vec<&str> = row.split(' ').collect();
         let [way, kind, flavour] = [0, 1, 2].map(|at| words[at].parse::<usize>().unwrap());
-        return play(TABLE[way].0, KINDS[kind], runtime(flavour), words[3] == "true", &words[4..]);
+        return play(
+            TABLE[way].0,
+            KINDS[kind],
+            runtime(flavour),
+            words[3] == "true",
+            &words[4..],
+        );
     }
     let servers = servers(3);
     thread::scope(|scope| {
@@ -123,20 +130,42 @@ fn the_next_holder_may_start_when_the_table_says() {
     });
 }
 
-fn check_row(servers: &[RedisServer], is_reader: bool, way_index: usize, kind: usize, flavour: usize) {
+fn check_row(
+    servers: &[RedisServer],
+    is_reader: bool,
+    way_index: usize,
+    kind: usize,
+    flavour: usize,
+) {
     let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
-    let row = format!("{way_index} {kind} {flavour} {is_reader} {}", urls.join(" "));
+    let row = format!(
+        "{way_index} {kind} {flavour} {is_reader} {}",
+        urls.join(" ")
+    );
     let (way, stages) = TABLE[way_index];
     let what = format!("{way:?}, {:?}, row {row}", KINDS[kind]);
 
     let has_workers = flavour == 1;
     let free_from = match way {
-        Way::NextRuntime | Way::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => Stage::Exit,
+        Way::NextRuntime | Way::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => {
+            Stage::Exit
+        }
         _ => stages[kind],
     };
-    let delay = if way == Way::MainReturnsWithDelay { DELAY } else { Duration::ZERO };
-    let time_left = |server: &RedisServer| Duration::from_millis(server.pttl(&row).max(0).unsigned_abs());
-    let is_free = || servers.iter().filter(|server| time_left(server) <= delay).count() > servers.len() / 2;
+    let delay = if way == Way::MainReturnsWithDelay {
+        DELAY
+    } else {
+        Duration::ZERO
+    };
+    let time_left =
+        |server: &RedisServer| Duration::from_millis(server.pttl(&row).max(0).unsigned_abs());
+    let is_free = || {
+        servers
+            .iter()
+            .filter(|server| time_left(server) <= delay)
+            .count()
+            > servers.len() / 2
+    };
 
     let mut player = Player::start(&row);
     player.awaits("works");
@@ -151,7 +180,9 @@ fn check_row(servers: &[RedisServer], is_reader: bool, way_index: usize, kind: u
         match stage {
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
-            _ if stage >= free_from => wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free),
+            _ if stage >= free_from => {
+                wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free)
+            }
             _ => {
                 // Time for a release that must not come.
                 thread::sleep(Duration::from_millis(100));
@@ -161,7 +192,10 @@ fn check_row(servers: &[RedisServer], is_reader: bool, way_index: usize, kind: u
     }
 
     if way == Way::MainReturnsWithDelay && KINDS[kind] != Kind::RunBlocking {
-        let closed = servers.iter().filter(|server| time_left(server) > DELAY / 2).count();
+        let closed = servers
+            .iter()
+            .filter(|server| time_left(server) > DELAY / 2)
+            .count();
         assert!(closed > servers.len() / 2, "{what}: the delay is skipped");
     }
 }
@@ -172,15 +206,26 @@ struct Player(Child, Lines<BufReader<ChildStdout>>);
 impl Player {
     fn start(row: &str) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "endings::the_next_holder_may_start_when_the_table_says", "--nocapture"]);
-        command.env(ROW, row).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.args([
+            "--exact",
+            "endings::the_next_holder_may_start_when_the_table_says",
+            "--nocapture",
+        ]);
+        command
+            .env(ROW, row)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut child = command.env("RUST_BACKTRACE", "0").spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Self(child, lines)
     }
 
     fn awaits(&mut self, word: &str) {
-        assert!(self.1.any(|line| line.unwrap() == format!("@{word}")), "the process ends before {word}");
+        assert!(
+            self.1.any(|line| line.unwrap() == format!("@{word}")),
+            "the process ends before {word}"
+        );
     }
 
     fn goes_to(&mut self, stage: Stage) {
@@ -216,12 +261,30 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
     let connect = || over(urls.iter().map(|url| (*url).to_owned()));
     let redsync = connect();
     let name = env::var(ROW).unwrap();
-    let mutex = if is_reader { redsync.rw_mutex(&name).read() } else { redsync.mutex(&name) }.expiry(LONG);
-    let mutex = if way == Way::MainReturnsWithDelay { mutex.lock_delay(DELAY) } else { mutex };
+    let mutex = if is_reader {
+        redsync.rw_mutex(&name).read()
+    } else {
+        redsync.mutex(&name)
+    }
+    .expiry(LONG);
+    let mutex = if way == Way::MainReturnsWithDelay {
+        mutex.lock_delay(DELAY)
+    } else {
+        mutex
+    };
     // Async work could finish before `main` returns, and then no delay would apply.
     let (_never, never_finishes) = oneshot::channel();
     let is_endless = way == Way::MainReturnsWithDelay && kind == Kind::Async;
-    let (work, has_ended) = work(mutex, way, kind, if is_endless { never_finishes } else { may_finish });
+    let (work, has_ended) = work(
+        mutex,
+        way,
+        kind,
+        if is_endless {
+            never_finishes
+        } else {
+            may_finish
+        },
+    );
     let await_end = move || _ = has_ended.recv();
     let done = move || {
         say("Done");
@@ -287,10 +350,15 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
     }
 
     // No guard has outlived its runtime.
-    assert!(!all_warnings().concat().contains("the runtime that renewed guards has ended"));
+    assert!(
+        !all_warnings()
+            .concat()
+            .contains("the runtime that renewed guards has ended")
+    );
 }
 
-/// Returns work under `mutex` that ends when `may_finish` says so, and a channel that closes at that time.
+/// Returns work under `mutex` that ends when `may_finish` says so, and a channel that closes at
+/// that time.
 fn work(
     mutex: Mutex,
     way: Way,
@@ -323,7 +391,9 @@ fn work(
                 mutex.run(work).await
             }
             Kind::SpawnBlocking => {
-                mutex.run(async { spawn_blocking(move || on_thread(may_end)).await.unwrap() }).await
+                mutex
+                    .run(async { spawn_blocking(move || on_thread(may_end)).await.unwrap() })
+                    .await
             }
             Kind::RunBlocking => mutex.run_blocking(move |_| on_thread(may_end)).await,
         };
@@ -332,7 +402,11 @@ fn work(
 }
 
 fn runtime(flavour: usize) -> Runtime {
-    let mut builder = if flavour == 0 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let mut builder = if flavour == 0 {
+        Builder::new_current_thread()
+    } else {
+        Builder::new_multi_thread()
+    };
     builder.worker_threads(2).enable_all().build().unwrap()
 }
 
@@ -373,19 +447,38 @@ async fn cut_off_work_keeps_its_lock_for_20_ms() {
     })
     .await;
 
-    wait_until("the lock is released", DEADLINE, || server.get("name").is_none());
-    assert!(cut.elapsed() >= Duration::from_millis(20), "{:?}", cut.elapsed());
+    wait_until("the lock is released", DEADLINE, || {
+        server.get("name").is_none()
+    });
+    assert!(
+        cut.elapsed() >= Duration::from_millis(20),
+        "{:?}",
+        cut.elapsed()
+    );
 }
 
 #[tokio::test]
 async fn a_try_right_after_cut_off_work_gets_the_lock_even_if_the_clock_stands_still() {
-    let redsync = Redsync::builder().urls("memory:").clock(DrivenClock::new()).build().unwrap();
+    let redsync = Redsync::builder()
+        .urls("memory:")
+        .clock(DrivenClock::new())
+        .build()
+        .unwrap();
     let mutex = redsync.mutex("name");
 
-    for mutex in [mutex.clone().wait(redsync::Wait::tries(1)), mutex.wait(Duration::from_millis(1))] {
+    for mutex in [
+        mutex.clone().wait(redsync::Wait::tries(1)),
+        mutex.wait(Duration::from_millis(1)),
+    ] {
         cut_off(|began| mutex.run(endless(began))).await;
 
-        timeout(DEADLINE, mutex.lock()).await.unwrap().unwrap().unlock().await.unwrap();
+        timeout(DEADLINE, mutex.lock())
+            .await
+            .unwrap()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 
@@ -393,12 +486,20 @@ async fn a_try_right_after_cut_off_work_gets_the_lock_even_if_the_clock_stands_s
 async fn cut_off_work_of_each_kind_keeps_its_lock_closed_for_the_lock_delay() {
     const DELAY: Duration = Duration::from_secs(2);
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
-    let (mutex, all) = (redsync.mutex("a").lock_delay(DELAY), redsync.lock_all(["a", "b"]).lock_delay(DELAY));
-    let (election, job) =
-        (redsync.election("a").lock_delay(DELAY), redsync.once("a", LONG).lock_delay(DELAY));
+    let (mutex, all) = (
+        redsync.mutex("a").lock_delay(DELAY),
+        redsync.lock_all(["a", "b"]).lock_delay(DELAY),
+    );
+    let (election, job) = (
+        redsync.election("a").lock_delay(DELAY),
+        redsync.once("a", LONG).lock_delay(DELAY),
+    );
     let assert_closed = async || {
         let closed = closed_for(&redsync, "a").await;
-        assert!((DELAY..DELAY + Duration::from_millis(10)).contains(&closed), "{closed:?}");
+        assert!(
+            (DELAY..DELAY + Duration::from_millis(10)).contains(&closed),
+            "{closed:?}"
+        );
     };
 
     cut_off(|began| mutex.run(endless(began))).await;
@@ -442,7 +543,10 @@ fn cut_off_work_keeps_its_lock_if_its_runtime_closes_next() {
     runtime.block_on(async {
         let redsync = connect_to(&server).await;
         let plain = redsync.mutex("plain").expiry(LONG);
-        let delayed = redsync.mutex("delayed").expiry(LONG).lock_delay(Duration::from_secs(1));
+        let delayed = redsync
+            .mutex("delayed")
+            .expiry(LONG)
+            .lock_delay(Duration::from_secs(1));
         let closed = redsync.mutex("closed").expiry(LONG).hold_at_least(2 * LONG);
         cut_off(|began| plain.run(delayed.run(closed.run(endless(began))))).await;
     });
@@ -456,7 +560,11 @@ fn cut_off_work_keeps_its_lock_if_its_runtime_closes_next() {
 #[tokio::test(start_paused = true)]
 async fn a_waiter_gets_the_lock_of_cut_off_work_when_the_lock_delay_is_over() {
     let delay = Duration::from_secs(1);
-    let mutex = Redsync::new(MemoryNode::new()).unwrap().mutex("a").expiry(LONG).lock_delay(delay);
+    let mutex = Redsync::new(MemoryNode::new())
+        .unwrap()
+        .mutex("a")
+        .expiry(LONG)
+        .lock_delay(delay);
     let began = tokio::time::Instant::now();
 
     let (_, next) = tokio::join!(biased; timeout(delay, mutex.run(pending::<()>())), mutex.lock());
@@ -473,7 +581,9 @@ async fn work_that_panics_has_ended_and_is_spared_the_lock_delay() {
         panic!("the test asked for this");
     };
 
-    tokio::spawn(async move { mutex.run(work).await }).await.unwrap_err();
+    tokio::spawn(async move { mutex.run(work).await })
+        .await
+        .unwrap_err();
 
     assert!(closed_for(&redsync, "a").await <= Duration::from_millis(1));
 }

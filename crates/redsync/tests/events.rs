@@ -1,5 +1,5 @@
-//! Names and fields of events and metrics. Dashboards and alerts depend on them. `docs/monitoring.md` lists
-//! them.
+//! Names and fields of events and metrics. Dashboards and alerts depend on them.
+//! `docs/monitoring.md` lists them.
 
 mod support;
 
@@ -39,10 +39,15 @@ impl EventLog {
     /// Returns all events and spans with this name.
     fn named(&self, name: &str) -> Vec<Recorded> {
         let recorded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        recorded.iter().filter(|recorded| recorded.name == name).cloned().collect()
+        recorded
+            .iter()
+            .filter(|recorded| recorded.name == name)
+            .cloned()
+            .collect()
     }
 
-    /// Returns the only event with this name. Fails with the whole log if there is none or more than one.
+    /// Returns the only event with this name. Fails with the whole log if there is none or more
+    /// than one.
     #[track_caller]
     fn only(&self, name: &str) -> Recorded {
         let named = self.named(name);
@@ -56,14 +61,18 @@ thread_local! {
     static CURRENT: RefCell<Option<EventLog>> = const { RefCell::new(None) };
 }
 
-/// The subscriber of all tests in this process. It writes each event to the log of the current thread.
+/// The subscriber of all tests in this process. It writes each event to the log of the current
+/// thread.
 struct ThreadSubscriber;
 
 impl ThreadSubscriber {
     fn record_on_this_thread(recorded: Recorded) {
         CURRENT.with_borrow(|log| {
             if let Some(log) = log {
-                log.0.lock().unwrap_or_else(PoisonError::into_inner).push(recorded);
+                log.0
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(recorded);
             }
         });
     }
@@ -76,8 +85,11 @@ impl Subscriber for ThreadSubscriber {
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
         let metadata = span.metadata();
-        let mut recorded =
-            Recorded { level: *metadata.level(), name: metadata.name().into(), fields: BTreeMap::new() };
+        let mut recorded = Recorded {
+            level: *metadata.level(),
+            name: metadata.name().into(),
+            fields: BTreeMap::new(),
+        };
         span.record(&mut recorded);
         Self::record_on_this_thread(recorded);
         Id::from_u64(1)
@@ -88,8 +100,11 @@ impl Subscriber for ThreadSubscriber {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut recorded =
-            Recorded { level: *event.metadata().level(), name: String::new(), fields: BTreeMap::new() };
+        let mut recorded = Recorded {
+            level: *event.metadata().level(),
+            name: String::new(),
+            fields: BTreeMap::new(),
+        };
         event.record(&mut recorded);
         Self::record_on_this_thread(recorded);
     }
@@ -129,7 +144,10 @@ fn log_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> EventLog {
     SUBSCRIBED.call_once(|| tracing::subscriber::set_global_default(ThreadSubscriber).unwrap());
     let log = EventLog::default();
     CURRENT.set(Some(log.clone()));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(story());
     drop(runtime);
     CURRENT.set(None);
@@ -147,7 +165,14 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
     let (_server, redsync) = one_server();
 
     let log = log_of(|| async {
-        redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("orders")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     });
 
     let acquired = log.only("lock acquired");
@@ -158,11 +183,27 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
     assert!((7_000..8_000).contains(&acquired.millis("remaining_ms")));
     acquired.millis("waited_ms");
     let released = log.only("lock released");
-    assert_eq!((released.level, &*released.fields["outcome"]), (Level::DEBUG, "released"));
+    assert_eq!(
+        (released.level, &*released.fields["outcome"]),
+        (Level::DEBUG, "released")
+    );
     let spans = [log.only("lock"), log.only("unlock")];
-    assert!(spans.iter().all(|span| span.level == Level::DEBUG && span.fields["lock"] == "orders"));
-    let louder = log.0.lock().unwrap().iter().filter(|recorded| recorded.level < Level::DEBUG).count();
-    assert_eq!(louder, 0, "a lock without incidents logs nothing above debug");
+    assert!(
+        spans
+            .iter()
+            .all(|span| span.level == Level::DEBUG && span.fields["lock"] == "orders")
+    );
+    let louder = log
+        .0
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|recorded| recorded.level < Level::DEBUG)
+        .count();
+    assert_eq!(
+        louder, 0,
+        "a lock without incidents logs nothing above debug"
+    );
 }
 
 #[test]
@@ -176,25 +217,39 @@ fn a_job_that_fails_is_reported_and_one_that_succeeds_is_not() {
     });
 
     let failed = log.only("job failed");
-    assert_eq!((failed.level, &*failed.fields["lock"]), (Level::WARN, "report"));
-    assert_eq!(log.named("unlock").len(), 2, "both calls wait for their release");
+    assert_eq!(
+        (failed.level, &*failed.fields["lock"]),
+        (Level::WARN, "report")
+    );
+    assert_eq!(
+        log.named("unlock").len(),
+        2,
+        "both calls wait for their release"
+    );
 }
 
 #[test]
 fn a_thread_that_waits_for_its_own_lock_is_reported() {
     let log = log_of(|| async {});
-    let mutex = redsync::blocking::Redsync::connect(["memory:"]).unwrap().mutex("orders");
+    let mutex = redsync::blocking::Redsync::connect(["memory:"])
+        .unwrap()
+        .mutex("orders");
     let _held = mutex.lock().unwrap();
     let own = log.clone();
 
     // Redsync's thread polls this future, and logs the event.
-    let waited = mutex.expiry(Duration::from_secs(1)).lock_unless(async move {
-        CURRENT.set(Some(own));
-        tokio::time::sleep(Duration::from_secs(3)).await;
-    });
+    let waited = mutex
+        .expiry(Duration::from_secs(1))
+        .lock_unless(async move {
+            CURRENT.set(Some(own));
+            tokio::time::sleep(Duration::from_secs(3)).await;
+        });
 
     assert!(waited.is_err());
-    assert_eq!(log.only("lock is held by its own waiter").fields["lock"], "orders");
+    assert_eq!(
+        log.only("lock is held by its own waiter").fields["lock"],
+        "orders"
+    );
 }
 
 #[test]
@@ -204,10 +259,17 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
     let log = log_of(|| async {
         let _held = redsync.mutex("orders").lock().await.unwrap();
         let mutex = redsync.mutex("orders").expiry(Duration::from_secs(1));
-        assert!(tokio::time::timeout(Duration::from_secs(3), mutex.lock()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(3), mutex.lock())
+                .await
+                .is_err()
+        );
     });
 
-    assert_eq!(log.only("lock is held by its own waiter").fields["lock"], "orders");
+    assert_eq!(
+        log.only("lock is held by its own waiter").fields["lock"],
+        "orders"
+    );
 }
 
 #[test]
@@ -219,13 +281,29 @@ fn a_name_cannot_forge_a_line_of_the_log() {
         let guard = redsync.mutex(name).lock().await.unwrap();
         assert!(redsync.mutex(name).try_lock().await.unwrap().is_none());
         guard.unlock().await.unwrap();
-        redsync.lock_all([name]).lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .lock_all([name])
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
         drop(redsync.semaphore(name, 2).acquire().await.unwrap());
     });
 
-    assert_eq!(log.only("lock not acquired").fields["lock"], r"a\nERROR \u{1b}[2Jb");
+    assert_eq!(
+        log.only("lock not acquired").fields["lock"],
+        r"a\nERROR \u{1b}[2Jb"
+    );
     for recorded in log.0.lock().unwrap().iter() {
-        assert!(!recorded.fields.values().any(|value| value.contains(char::is_control)), "{recorded:?}");
+        assert!(
+            !recorded
+                .fields
+                .values()
+                .any(|value| value.contains(char::is_control)),
+            "{recorded:?}"
+        );
     }
 }
 
@@ -238,7 +316,8 @@ fn a_waiter_behind_other_data_warns_once_and_one_behind_a_lock_does_not() {
     let redsync = over([server.url()]);
 
     let log = log_of(|| async {
-        let wait = async |name, wait: Wait| redsync.mutex(name).wait(wait).lock().await.unwrap_err();
+        let wait =
+            async |name, wait: Wait| redsync.mutex(name).wait(wait).lock().await.unwrap_err();
         let limit = Wait::from(Duration::from_secs(2));
         let polling = Wait::tries(3).retry_delay(Duration::from_millis(10));
         tokio::join!(
@@ -250,7 +329,10 @@ fn a_waiter_behind_other_data_warns_once_and_one_behind_a_lock_does_not() {
     });
 
     let warnings = log.named("waiting behind a key that seems to be no lock");
-    let mut locks: Vec<&str> = warnings.iter().map(|warning| warning.fields["lock"].as_str()).collect();
+    let mut locks: Vec<&str> = warnings
+        .iter()
+        .map(|warning| warning.fields["lock"].as_str())
+        .collect();
     locks.sort_unstable();
     assert_eq!(locks, ["cached", "cached", "counter"]);
 }
@@ -265,8 +347,14 @@ fn the_event_of_a_taken_lock_names_the_holder() {
     });
 
     let recorded = log.only("lock not acquired");
-    assert_eq!((recorded.level, &*recorded.fields["outcome"]), (Level::DEBUG, "taken"));
-    assert!(recorded.fields["error"].contains("held by web-2:311"), "{recorded:?}");
+    assert_eq!(
+        (recorded.level, &*recorded.fields["outcome"]),
+        (Level::DEBUG, "taken")
+    );
+    assert!(
+        recorded.fields["error"].contains("held by web-2:311"),
+        "{recorded:?}"
+    );
 }
 
 #[test]
@@ -294,8 +382,12 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        // The first renewal has 300 ms to succeed, and two more have the time to fail before the loss.
-        let mutex = redsync.mutex("orders").expiry(Duration::from_millis(1_500)).timeout_factor(0.2);
+        // The first renewal has 300 ms to succeed, and two more have the time to fail before the
+        // loss.
+        let mutex = redsync
+            .mutex("orders")
+            .expiry(Duration::from_millis(1_500))
+            .timeout_factor(0.2);
         let guard = mutex.lock().await.unwrap();
         let renewed = guard.valid_until();
         while guard.valid_until() == renewed {
@@ -309,16 +401,29 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
 
     let renewed = log.named("lock renewed");
     assert!(
-        renewed.iter().all(|recorded| recorded.level == Level::TRACE && recorded.fields["lock"] == "orders")
+        renewed
+            .iter()
+            .all(|recorded| recorded.level == Level::TRACE && recorded.fields["lock"] == "orders")
     );
     assert!(renewed[0].millis("remaining_ms") > 1_150);
     let failed = log.named("lock not renewed");
-    let warnings: Vec<&Recorded> = failed.iter().filter(|recorded| recorded.level == Level::WARN).collect();
+    let warnings: Vec<&Recorded> = failed
+        .iter()
+        .filter(|recorded| recorded.level == Level::WARN)
+        .collect();
     assert_eq!(warnings.len(), 1, "{failed:#?}");
     assert_eq!(warnings[0].fields["outcome"], "no_quorum");
-    assert!(failed.len() > 1 && failed.iter().all(|recorded| recorded.fields["lock"] == "orders"));
+    assert!(
+        failed.len() > 1
+            && failed
+                .iter()
+                .all(|recorded| recorded.fields["lock"] == "orders")
+    );
     let lost = log.only("lock lost");
-    assert_eq!((lost.level, &*lost.fields["lock"]), (Level::ERROR, "orders"));
+    assert_eq!(
+        (lost.level, &*lost.fields["lock"]),
+        (Level::ERROR, "orders")
+    );
     assert!(lost.millis("held_ms") >= 1_500, "{lost:?}");
     assert_eq!(lost.fields["remaining_ms"], "0");
     assert!(lost.fields["error"].contains("did not answer"), "{lost:?}");
@@ -332,7 +437,10 @@ fn dropping_a_guard_during_renewal_is_logged_at_debug_level() {
 
     let log = log_of(|| async {
         // The renewal's request deadline is longer than this test.
-        let mutex = redsync.mutex("orders").expiry(Duration::from_secs(1)).timeout_factor(0.8);
+        let mutex = redsync
+            .mutex("orders")
+            .expiry(Duration::from_secs(1))
+            .timeout_factor(0.8);
         let guard = mutex.lock().await.unwrap();
         proxy.hold();
         // Renewal starts after a third of a second.
@@ -345,9 +453,18 @@ fn dropping_a_guard_during_renewal_is_logged_at_debug_level() {
         assert!(redsync.shutdown().await, "the renewal has ended");
     });
 
-    assert!(server.command_count("evalsha") > 1, "the guard was being renewed");
-    let louder: Vec<Recorded> =
-        log.0.lock().unwrap().iter().filter(|recorded| recorded.level < Level::DEBUG).cloned().collect();
+    assert!(
+        server.command_count("evalsha") > 1,
+        "the guard was being renewed"
+    );
+    let louder: Vec<Recorded> = log
+        .0
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|recorded| recorded.level < Level::DEBUG)
+        .cloned()
+        .collect();
     assert!(louder.is_empty(), "{louder:#?}");
 }
 
@@ -361,7 +478,10 @@ fn the_release_of_a_dropped_guard_is_logged_once() {
     });
 
     let released = log.only("lock released");
-    assert_eq!((released.level, &*released.fields["outcome"]), (Level::DEBUG, "released"));
+    assert_eq!(
+        (released.level, &*released.fields["outcome"]),
+        (Level::DEBUG, "released")
+    );
     assert_eq!(released.fields["lock"], "orders");
 }
 
@@ -370,14 +490,23 @@ fn the_failed_release_of_a_dropped_guard_is_logged() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync.mutex("orders").expiry(Duration::from_secs(1)).renew(false).lock().await.unwrap();
+        let guard = redsync
+            .mutex("orders")
+            .expiry(Duration::from_secs(1))
+            .renew(false)
+            .lock()
+            .await
+            .unwrap();
         server.kill();
         drop(guard);
         assert!(redsync.drain(DEADLINE).await);
     });
 
     let recorded = log.only("lock not released");
-    assert_eq!((recorded.level, &*recorded.fields["outcome"]), (Level::DEBUG, "no_quorum"));
+    assert_eq!(
+        (recorded.level, &*recorded.fields["outcome"]),
+        (Level::DEBUG, "no_quorum")
+    );
     assert!(log.named("lock released").is_empty());
 }
 
@@ -387,7 +516,13 @@ fn dropping_or_unlocking_a_lost_guard_logs_one_loss() {
         let (_server, redsync) = one_server();
 
         let log = log_of(|| async {
-            let guard = redsync.mutex("orders").expiry(SHORT).renew(false).lock().await.unwrap();
+            let guard = redsync
+                .mutex("orders")
+                .expiry(SHORT)
+                .renew(false)
+                .lock()
+                .await
+                .unwrap();
             guard.lost().await;
             match unlocks {
                 true => _ = guard.unlock().await.unwrap_err(),
@@ -397,7 +532,10 @@ fn dropping_or_unlocking_a_lost_guard_logs_one_loss() {
         });
 
         let recorded = log.only("lock not released");
-        assert_eq!((recorded.level, &*recorded.fields["outcome"]), (Level::DEBUG, "lost"));
+        assert_eq!(
+            (recorded.level, &*recorded.fields["outcome"]),
+            (Level::DEBUG, "lost")
+        );
         assert!(log.named("lock released").is_empty());
     }
 }
@@ -432,10 +570,19 @@ fn converting_adopting_and_releasing_a_lease_are_logged() {
 
     assert_eq!(log.named("lock handed on").len(), 2);
     let adopted = log.only("lock adopted");
-    assert_eq!((adopted.level, &*adopted.fields["outcome"]), (Level::DEBUG, "adopted"));
-    assert!((7_000..8_000).contains(&adopted.millis("remaining_ms")), "{adopted:?}");
+    assert_eq!(
+        (adopted.level, &*adopted.fields["outcome"]),
+        (Level::DEBUG, "adopted")
+    );
+    assert!(
+        (7_000..8_000).contains(&adopted.millis("remaining_ms")),
+        "{adopted:?}"
+    );
     assert_eq!(log.only("lock released").fields["outcome"], "released");
-    assert_eq!(log.only("lock not adopted").fields["outcome"], "already_expired");
+    assert_eq!(
+        log.only("lock not adopted").fields["outcome"],
+        "already_expired"
+    );
 }
 
 #[test]
@@ -443,7 +590,12 @@ fn every_time_field_names_its_unit() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync.mutex("orders").expiry(Duration::from_secs(1)).lock().await.unwrap();
+        let guard = redsync
+            .mutex("orders")
+            .expiry(Duration::from_secs(1))
+            .lock()
+            .await
+            .unwrap();
         server.pause();
         guard.lost().await;
         server.resume();
@@ -451,10 +603,17 @@ fn every_time_field_names_its_unit() {
 
     let times = ["waited", "remaining", "held", "wait", "expiry"];
     let recorded = log.0.lock().unwrap();
-    assert!(recorded.iter().any(|recorded| recorded.fields.contains_key("held_ms")));
+    assert!(
+        recorded
+            .iter()
+            .any(|recorded| recorded.fields.contains_key("held_ms"))
+    );
     for recorded in recorded.iter() {
         let mut fields = recorded.fields.keys();
-        assert!(fields.all(|field| !times.contains(field)), "a time without its unit: {recorded:?}");
+        assert!(
+            fields.all(|field| !times.contains(field)),
+            "a time without its unit: {recorded:?}"
+        );
     }
 }
 
@@ -463,7 +622,14 @@ fn an_outage_is_logged_at_its_start_and_its_end_only() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("orders")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
         server.kill();
         let gone = std::time::Instant::now();
         while gone.elapsed() < SHORT {
@@ -479,10 +645,16 @@ fn an_outage_is_logged_at_its_start_and_its_end_only() {
     });
 
     let gone = log.only("node is unreachable");
-    assert_eq!((gone.level, &gone.fields["node"]), (Level::WARN, &server.url()));
+    assert_eq!(
+        (gone.level, &gone.fields["node"]),
+        (Level::WARN, &server.url())
+    );
     assert!(gone.fields["error"].contains("refused"), "{gone:?}");
     let back = log.only("node is back");
-    assert_eq!((back.level, &back.fields["node"]), (Level::INFO, &server.url()));
+    assert_eq!(
+        (back.level, &back.fields["node"]),
+        (Level::INFO, &server.url())
+    );
 }
 
 #[test]
@@ -492,44 +664,74 @@ fn waiting_for_restarted_nodes_is_logged_once_for_each_call() {
     let redsync = builder.build().unwrap();
 
     let log = log_of(|| async {
-        let mutex = redsync.mutex("orders").wait(Wait::up_to(SHORT).retry_delay(Duration::from_millis(20)));
+        let mutex = redsync
+            .mutex("orders")
+            .wait(Wait::up_to(SHORT).retry_delay(Duration::from_millis(20)));
         mutex.lock().await.unwrap_err();
-        redsync.mutex("orders").wait(SHORT).lock().await.unwrap_err();
+        redsync
+            .mutex("orders")
+            .wait(SHORT)
+            .lock()
+            .await
+            .unwrap_err();
     });
 
     let waits = log.named("waiting for restarted nodes");
     assert_eq!(waits.len(), 2, "once for each call: {waits:#?}");
-    assert!(waits[0].level == Level::INFO && waits[0].millis("wait_ms") > 5_000, "{waits:?}");
-    assert!(waits[0].fields["error"].contains("it votes again in"), "{waits:?}");
-    let withheld = log.named("vote withheld");
     assert!(
-        withheld
-            .iter()
-            .all(|recorded| recorded.level == Level::DEBUG && recorded.millis_in_some("wait_ms") > 5_000)
+        waits[0].level == Level::INFO && waits[0].millis("wait_ms") > 5_000,
+        "{waits:?}"
     );
+    assert!(
+        waits[0].fields["error"].contains("it votes again in"),
+        "{waits:?}"
+    );
+    let withheld = log.named("vote withheld");
+    assert!(withheld.iter().all(
+        |recorded| recorded.level == Level::DEBUG && recorded.millis_in_some("wait_ms") > 5_000
+    ));
     assert!(withheld.len() >= 3);
 }
 
 impl Recorded {
     fn millis_in_some(&self, field: &str) -> u64 {
-        let value = self.fields[field].trim_start_matches("Some(").trim_end_matches(')');
-        value.parse().unwrap_or_else(|_| panic!("{field} in {self:?}"))
+        let value = self.fields[field]
+            .trim_start_matches("Some(")
+            .trim_end_matches(')');
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{field} in {self:?}"))
     }
 }
 
 #[test]
 fn a_server_that_evicts_keys_causes_a_warning() {
-    let server =
-        RedisServer::builder().config("maxmemory", "64mb").config("maxmemory-policy", "allkeys-lru").start();
+    let server = RedisServer::builder()
+        .config("maxmemory", "64mb")
+        .config("maxmemory-policy", "allkeys-lru")
+        .start();
     let redsync = over([server.url()]);
 
     let log = log_of(|| async {
-        redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("orders")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     });
 
     let recorded = log.only("node is unfit to hold locks");
-    assert_eq!((recorded.level, &recorded.fields["node"]), (Level::WARN, &server.url()));
-    assert!(recorded.fields["warning"].contains("maxmemory-policy allkeys-lru"), "{recorded:?}");
+    assert_eq!(
+        (recorded.level, &recorded.fields["node"]),
+        (Level::WARN, &server.url())
+    );
+    assert!(
+        recorded.fields["warning"].contains("maxmemory-policy allkeys-lru"),
+        "{recorded:?}"
+    );
 }
 
 #[test]
@@ -538,13 +740,21 @@ fn retaking_a_lease_is_logged() {
     let redsync = over(servers.iter().map(RedisServer::url));
 
     let log = log_of(|| async {
-        let guard = redsync.mutex("orders").fail_fast(false).lock().await.unwrap();
+        let guard = redsync
+            .mutex("orders")
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap();
         servers[1].flushall();
         guard.extend().await.unwrap();
     });
 
     let recorded = log.only("lease taken again on a node that had lost it");
-    assert_eq!((recorded.level, &*recorded.fields["lock"]), (Level::INFO, "orders"));
+    assert_eq!(
+        (recorded.level, &*recorded.fields["lock"]),
+        (Level::INFO, "orders")
+    );
     assert_eq!(recorded.fields["node"], servers[1].url());
 }
 
@@ -556,12 +766,23 @@ fn differing_fence_counters_are_logged_and_counted() {
     servers[2].stop();
     servers[0].set("{orders}:redsync:fence", "8000000000000000", None);
     let story = || async {
-        redsync.mutex("orders").fenced().lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("orders")
+            .fenced()
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     };
 
     let log = log_of(story);
     let recorded = log.only("fence counters differ");
-    assert_eq!((recorded.level, &*recorded.fields["lock"]), (Level::DEBUG, "orders"));
+    assert_eq!(
+        (recorded.level, &*recorded.fields["lock"]),
+        (Level::DEBUG, "orders")
+    );
     assert_eq!(recorded.fields["fence"], "8000000000000001");
 
     servers[0].set("{orders}:redsync:fence", "8000000000001000", None);
@@ -569,7 +790,8 @@ fn differing_fence_counters_are_logged_and_counted() {
     assert_eq!(metrics["redsync_fence_confirmations_total{}"], 1.0);
 }
 
-/// Sends callers with a limit to one lock for four seconds of paused time, one in each `mean_gap`. Then waits.
+/// Sends callers with a limit to one lock for four seconds of paused time, one in each `mean_gap`.
+/// Then waits.
 async fn load(mean_gap: Duration) {
     tokio::time::pause();
     let call = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
@@ -584,11 +806,23 @@ fn an_overload_is_logged_at_its_start_and_its_end_only() {
     let log = log_of(|| load(Duration::from_millis(15)));
 
     let began = log.only("lock is overloaded");
-    assert_eq!((began.level, began.fields["lock"].as_str()), (Level::WARN, "hot"));
+    assert_eq!(
+        (began.level, began.fields["lock"].as_str()),
+        (Level::WARN, "hot")
+    );
     let ended = log.only("lock is no longer overloaded");
-    assert_eq!((ended.level, ended.fields["lock"].as_str()), (Level::INFO, "hot"));
-    assert!((2_000..4_500).contains(&ended.millis("overloaded_ms")), "{ended:?}");
-    assert!(ended.fields["missed_hand_overs"].parse::<u64>().unwrap() >= 3, "{ended:?}");
+    assert_eq!(
+        (ended.level, ended.fields["lock"].as_str()),
+        (Level::INFO, "hot")
+    );
+    assert!(
+        (2_000..4_500).contains(&ended.millis("overloaded_ms")),
+        "{ended:?}"
+    );
+    assert!(
+        ended.fields["missed_hand_overs"].parse::<u64>().unwrap() >= 3,
+        "{ended:?}"
+    );
 }
 
 #[test]
@@ -605,21 +839,28 @@ fn metrics_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> BTreeMap<Str
     let snapshotter = recorder.snapshotter();
     // The recipes test version 0.25.
     metrics_0_24::with_local_recorder(&recorder, || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(story());
     });
     let mut metrics = BTreeMap::new();
     for (key, _, _, value) in snapshotter.snapshot().into_vec() {
         let key = key.key();
-        let mut labels: Vec<String> =
-            key.labels().map(|label| format!("{}={}", label.key(), label.value())).collect();
+        let mut labels: Vec<String> = key
+            .labels()
+            .map(|label| format!("{}={}", label.key(), label.value()))
+            .collect();
         labels.sort();
         let value = match value {
             DebugValue::Counter(count) => count as f64,
             DebugValue::Gauge(value) => value.into_inner(),
             DebugValue::Histogram(values) => {
                 assert!(
-                    values.iter().all(|value| (0.0..100.0).contains(&value.into_inner())),
+                    values
+                        .iter()
+                        .all(|value| (0.0..100.0).contains(&value.into_inner())),
                     "{values:?}: seconds"
                 );
                 values.len() as f64
@@ -637,16 +878,26 @@ fn building_redsync_describes_all_metrics_and_sets_counters_to_0() {
     let snapshotter = recorder.snapshotter();
 
     // The recipes test version 0.25.
-    metrics_0_24::with_local_recorder(&recorder, || Redsync::builder().urls([server.url()]).build().unwrap());
+    metrics_0_24::with_local_recorder(&recorder, || {
+        Redsync::builder().urls([server.url()]).build().unwrap()
+    });
 
     let recorded = snapshotter.snapshot().into_vec();
     for (key, unit, description, value) in &recorded {
         assert_eq!(unit, &Some(metrics_0_24::Unit::Count), "{key:?}");
-        assert!(description.as_ref().is_some_and(|text| text.ends_with('.')), "{key:?}");
+        assert!(
+            description.as_ref().is_some_and(|text| text.ends_with('.')),
+            "{key:?}"
+        );
         assert_eq!(value, &DebugValue::Counter(0), "{key:?}");
     }
     let node = server.url();
-    let count = |name: &str| recorded.iter().filter(|(key, ..)| key.key().name() == name).count();
+    let count = |name: &str| {
+        recorded
+            .iter()
+            .filter(|(key, ..)| key.key().name() == name)
+            .count()
+    };
     assert_eq!(count("redsync_losses_total"), 1, "{recorded:#?}");
     assert_eq!(count("redsync_acquisitions_total"), 9);
     assert_eq!(count("redsync_renewals_total"), 5);
@@ -656,7 +907,13 @@ fn building_redsync_describes_all_metrics_and_sets_counters_to_0() {
     let labelled = |(key, ..): &(metrics_util::CompositeKey, _, _, _)| {
         key.key().labels().any(|label| label.value() == node)
     };
-    assert_eq!(recorded.iter().filter(|recorded| labelled(recorded)).count(), 31);
+    assert_eq!(
+        recorded
+            .iter()
+            .filter(|recorded| labelled(recorded))
+            .count(),
+        31
+    );
 }
 
 #[test]
@@ -671,12 +928,28 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
     let snapshotter = recorder.snapshotter();
     // The recipes test version 0.25.
     metrics_0_24::with_local_recorder(&recorder, || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async { redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap() });
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            redsync
+                .mutex("orders")
+                .lock()
+                .await
+                .unwrap()
+                .unlock()
+                .await
+                .unwrap()
+        });
     });
 
     let recorded = snapshotter.snapshot().into_vec();
-    assert!(recorded.iter().any(|(key, ..)| key.key().name() == "redsync_losses_total"));
+    assert!(
+        recorded
+            .iter()
+            .any(|(key, ..)| key.key().name() == "redsync_losses_total")
+    );
     for (key, unit, description, _) in &recorded {
         let expected = match key.key().name().ends_with("_seconds") {
             true => metrics_0_24::Unit::Seconds,
@@ -685,9 +958,15 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
         assert_eq!(unit, &Some(expected), "{key:?}");
         assert!(description.is_some(), "{key:?}");
     }
-    let times = ["redsync_wait_seconds", "redsync_hold_seconds", "redsync_node_seconds"];
+    let times = [
+        "redsync_wait_seconds",
+        "redsync_hold_seconds",
+        "redsync_node_seconds",
+    ];
     assert!(
-        times.iter().all(|name| recorded.iter().any(|(key, ..)| key.key().name() == *name)),
+        times
+            .iter()
+            .all(|name| recorded.iter().any(|(key, ..)| key.key().name() == *name)),
         "{recorded:#?}"
     );
 }
@@ -699,18 +978,34 @@ fn acquisitions_waits_and_holds_are_counted() {
 
     let metrics = metrics_of(|| async {
         for _ in 0..3 {
-            redsync.mutex("orders").lock().await.unwrap().unlock().await.unwrap();
+            redsync
+                .mutex("orders")
+                .lock()
+                .await
+                .unwrap()
+                .unlock()
+                .await
+                .unwrap();
         }
         assert!(redsync.mutex("taken").try_lock().await.unwrap().is_none());
     });
 
-    assert_eq!(metrics["redsync_acquisitions_total{outcome=acquired}"], 3.0, "{metrics:#?}");
+    assert_eq!(
+        metrics["redsync_acquisitions_total{outcome=acquired}"], 3.0,
+        "{metrics:#?}"
+    );
     assert_eq!(metrics["redsync_acquisitions_total{outcome=taken}"], 1.0);
     assert_eq!(metrics["redsync_wait_seconds{outcome=acquired}"], 3.0);
     assert_eq!(metrics["redsync_hold_seconds{}"], 3.0);
     let node = server.url();
-    assert_eq!(metrics[&format!("redsync_node_seconds{{node={node},operation=acquire}}")], 4.0);
-    assert_eq!(metrics[&format!("redsync_node_seconds{{node={node},operation=release}}")], 3.0);
+    assert_eq!(
+        metrics[&format!("redsync_node_seconds{{node={node},operation=acquire}}")],
+        4.0
+    );
+    assert_eq!(
+        metrics[&format!("redsync_node_seconds{{node={node},operation=release}}")],
+        3.0
+    );
 }
 
 #[test]
@@ -718,7 +1013,12 @@ fn renewals_losses_and_errors_of_nodes_are_counted() {
     let (server, redsync) = one_server();
 
     let metrics = metrics_of(|| async {
-        let guard = redsync.mutex("orders").expiry(Duration::from_secs(1)).lock().await.unwrap();
+        let guard = redsync
+            .mutex("orders")
+            .expiry(Duration::from_secs(1))
+            .lock()
+            .await
+            .unwrap();
         let renewed = guard.valid_until();
         while guard.valid_until() == renewed {
             tokio::task::yield_now().await;
@@ -728,12 +1028,17 @@ fn renewals_losses_and_errors_of_nodes_are_counted() {
         server.resume();
     });
 
-    assert!(metrics["redsync_renewals_total{outcome=renewed}"] >= 1.0, "{metrics:#?}");
+    assert!(
+        metrics["redsync_renewals_total{outcome=renewed}"] >= 1.0,
+        "{metrics:#?}"
+    );
     assert!(metrics["redsync_renewals_total{outcome=no_quorum}"] >= 1.0);
     assert_eq!(metrics["redsync_losses_total{}"], 1.0);
     let node = server.url();
     assert!(
-        metrics[&format!("redsync_node_errors_total{{error=timeout,node={node},operation=extend}}")] >= 1.0
+        metrics
+            [&format!("redsync_node_errors_total{{error=timeout,node={node},operation=extend}}")]
+            >= 1.0
     );
 }
 
@@ -744,7 +1049,12 @@ fn withheld_votes_are_counted() {
     let redsync = builder.build().unwrap();
 
     let metrics = metrics_of(|| async {
-        redsync.mutex("orders").fail_fast(false).try_lock().await.unwrap_err();
+        redsync
+            .mutex("orders")
+            .fail_fast(false)
+            .try_lock()
+            .await
+            .unwrap_err();
     });
 
     for server in &servers {
@@ -754,7 +1064,10 @@ fn withheld_votes_are_counted() {
             "{metrics:#?}"
         );
     }
-    assert_eq!(metrics["redsync_acquisitions_total{outcome=no_quorum}"], 1.0);
+    assert_eq!(
+        metrics["redsync_acquisitions_total{outcome=no_quorum}"],
+        1.0
+    );
 }
 
 #[test]
@@ -763,9 +1076,16 @@ fn each_loss_is_logged_with_its_reason() {
     let reason_of = |case: &str| {
         let (clock, case) = (redsync::clock::DrivenClock::new(), case.to_owned());
         let node = redsync::node::MemoryNode::with_clock(clock.clone());
-        let redsync = Redsync::builder().nodes(node.clone()).clock(clock.clone()).build().unwrap();
+        let redsync = Redsync::builder()
+            .nodes(node.clone())
+            .clock(clock.clone())
+            .build()
+            .unwrap();
         let log = log_of(|| async {
-            let mutex = redsync.mutex("orders").renew(case != "off").max_hold(20 * SECOND);
+            let mutex = redsync
+                .mutex("orders")
+                .renew(case != "off")
+                .max_hold(20 * SECOND);
             let guard = mutex.lock().await.unwrap();
             match &*case {
                 "gone" | "unlocked" => mutex.release(&guard.lease()).await.unwrap(),
@@ -793,7 +1113,10 @@ fn each_loss_is_logged_with_its_reason() {
     assert_eq!(reason_of("off"), "renewal is off");
     assert_eq!(reason_of("held"), "max_hold is over");
     assert_eq!(reason_of("shutdown"), "redsync was shut down");
-    assert_eq!(reason_of("stalled"), "the process or its runtimes stood still");
+    assert_eq!(
+        reason_of("stalled"),
+        "the process or its runtimes stood still"
+    );
 }
 
 #[test]
@@ -803,7 +1126,12 @@ fn a_loss_that_only_the_release_shows_is_counted() {
 
     let metrics = metrics_of(|| async {
         mutex.run(async { server.flushall() }).await.unwrap();
-        mutex.clone().hold_at_least(Duration::from_secs(60)).run(async { server.flushall() }).await.unwrap();
+        mutex
+            .clone()
+            .hold_at_least(Duration::from_secs(60))
+            .run(async { server.flushall() })
+            .await
+            .unwrap();
         let guard = mutex.lock().await.unwrap();
         server.set("orders", "another", None);
         drop(guard);
@@ -818,8 +1146,14 @@ fn a_release_that_is_sent_again_counts_no_loss() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync.mutex("orders").expiry(Duration::from_secs(300)).lock().await.unwrap();
-        // The unlock is dropped after its first poll, which sends the request. The drop sends another.
+        let guard = redsync
+            .mutex("orders")
+            .expiry(Duration::from_secs(300))
+            .lock()
+            .await
+            .unwrap();
+        // The unlock is dropped after its first poll, which sends the request. The drop sends
+        // another.
         tokio::select! {
             biased;
             _ = guard.unlock() => {}
@@ -828,7 +1162,10 @@ fn a_release_that_is_sent_again_counts_no_loss() {
         assert!(redsync.drain(Duration::from_secs(10)).await);
     });
 
-    assert_eq!((log.named("lock lost").len(), server.get("orders")), (0, None));
+    assert_eq!(
+        (log.named("lock lost").len(), server.get("orders")),
+        (0, None)
+    );
 }
 
 #[test]
@@ -836,23 +1173,47 @@ fn the_loop_of_a_job_reports_each_run_and_when_the_job_is_due() {
     let story = || async {
         tokio::time::pause();
         let calendar = Calendar::new();
-        let job = calendar.client(&calendar.nodes(1)).once_at("dump", "TZ=UTC @hourly");
+        let job = calendar
+            .client(&calendar.nodes(1))
+            .once_at("dump", "TZ=UTC @hourly");
         let fails_at_two = async |time: Duration| {
-            if time.as_secs() == START + 2 * 3_600 { Err("disk full") } else { Ok(()) }
+            if time.as_secs() == START + 2 * 3_600 {
+                Err("disk full")
+            } else {
+                Ok(())
+            }
         };
-        job.repeat(calendar.at(2.5 * 3_600.0), fails_at_two).await.unwrap();
+        job.repeat(calendar.at(2.5 * 3_600.0), fails_at_two)
+            .await
+            .unwrap();
     };
 
     let log = log_of(story);
     let metrics = metrics_of(story);
 
-    let hour_of = |event: &Recorded| (event.fields["scheduled"].parse::<u64>().unwrap() - START) / 3_600;
-    assert_eq!(log.named("job started").iter().map(hour_of).collect::<Vec<_>>(), [1, 2]);
+    let hour_of =
+        |event: &Recorded| (event.fields["scheduled"].parse::<u64>().unwrap() - START) / 3_600;
+    assert_eq!(
+        log.named("job started")
+            .iter()
+            .map(hour_of)
+            .collect::<Vec<_>>(),
+        [1, 2]
+    );
     assert_eq!(hour_of(&log.only("job succeeded")), 1);
     assert_eq!(hour_of(&log.only("job failed")), 2);
-    assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=succeeded}"] as u64, 1);
-    assert_eq!(metrics["redsync_job_runs_total{name=dump,outcome=failed}"] as u64, 1);
-    assert_eq!(metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64, START + 2 * 3_600);
+    assert_eq!(
+        metrics["redsync_job_runs_total{name=dump,outcome=succeeded}"] as u64,
+        1
+    );
+    assert_eq!(
+        metrics["redsync_job_runs_total{name=dump,outcome=failed}"] as u64,
+        1
+    );
+    assert_eq!(
+        metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64,
+        START + 2 * 3_600
+    );
 }
 
 #[test]
@@ -863,10 +1224,15 @@ fn a_loop_whose_calls_fail_does_not_report_its_job_as_healthy() {
         // The nodes refuse all calls of a machine whose clock is a day ahead.
         let client = calendar.ahead_by(86_400_000).client(&calendar.nodes(1));
         let job = client.once_at("dump", "TZ=UTC @hourly");
-        job.repeat(calendar.at(600.0), async |_| Ok::<(), &str>(())).await.unwrap();
+        job.repeat(calendar.at(600.0), async |_| Ok::<(), &str>(()))
+            .await
+            .unwrap();
     });
 
-    assert_eq!(metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64, START + 86_400);
+    assert_eq!(
+        metrics["redsync_job_due_timestamp_seconds{name=dump}"] as u64,
+        START + 86_400
+    );
 }
 
 #[test]
@@ -880,10 +1246,19 @@ fn a_note_that_the_user_may_not_write_is_no_error_of_the_node() {
             let refusal = NodeFault::refused("NOPERM", "no such right").with_remedy(Remedy::Access);
             async move { if is_note { Err(refusal) } else { apply.await } }
         });
-        let job = calendar.client(&nodes).once_at("dump", "TZ=UTC @hourly").at_most_once();
-        job.run(async { Ok::<(), &str>(()) }).await.unwrap().unwrap().unwrap();
+        let job = calendar
+            .client(&nodes)
+            .once_at("dump", "TZ=UTC @hourly")
+            .at_most_once();
+        job.run(async { Ok::<(), &str>(()) })
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
     });
 
-    let mut errors = metrics.iter().filter(|(name, _)| name.starts_with("redsync_node_errors_total"));
+    let mut errors = metrics
+        .iter()
+        .filter(|(name, _)| name.starts_with("redsync_node_errors_total"));
     assert!(errors.all(|(_, count)| *count == 0.0), "{metrics:?}");
 }

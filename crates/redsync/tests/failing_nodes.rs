@@ -1,13 +1,13 @@
-//! Nodes that are killed, hung or restarted. A minority of them delays no lock. If a majority fails, the
-//! error names each node and its cause.
+//! Nodes that are killed, hung or restarted. A minority of them delays no lock. If a majority
+//! fails, the error names each node and its cause.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, assert_contains, assert_near_floor, connect, connect_to, keys_on, timed, timed_both_ways,
-    wait_until_empty,
+    DEADLINE, assert_contains, assert_near_floor, connect, connect_to, keys_on, timed,
+    timed_both_ways, wait_until_empty,
 };
 use redsync::node::FaultKind;
 use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
@@ -35,7 +35,9 @@ async fn a_lock_works_with_two_of_five_nodes_killed() {
     guard.unlock().await.unwrap();
 
     wait_until("the survivors are free", DEADLINE, || {
-        [1, 2, 4].iter().all(|&node| servers[node].keys().is_empty())
+        [1, 2, 4]
+            .iter()
+            .all(|&node| servers[node].keys().is_empty())
     });
 }
 
@@ -70,14 +72,26 @@ async fn the_error_names_three_of_five_killed_nodes_with_their_causes() {
 
     let error = locked.unwrap_err();
     assert!(took < REQUEST_TIMEOUT + SLACK, "{took:?}");
-    let Error::NoQuorum { nodes, total: 5, operation: Operation::Lock, .. } = &error else {
+    let Error::NoQuorum {
+        nodes,
+        total: 5,
+        operation: Operation::Lock,
+        ..
+    } = &error
+    else {
         panic!("{error:?}");
     };
     assert_eq!(nodes.len(), 3, "{error}");
     let message = error.to_string();
-    assert_contains(&message, &["no quorum to take lock \"name\": 3 of 5 nodes failed, 3 must answer"]);
+    assert_contains(
+        &message,
+        &["no quorum to take lock \"name\": 3 of 5 nodes failed, 3 must answer"],
+    );
     for server in &servers[..3] {
-        assert_contains(&message, &[&server.url(), ": cannot connect: connection refused"]);
+        assert_contains(
+            &message,
+            &[&server.url(), ": cannot connect: connection refused"],
+        );
     }
 }
 
@@ -89,7 +103,12 @@ async fn an_attempt_without_quorum_leaves_no_key_on_the_survivors() {
         server.kill();
     }
 
-    redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err();
+    redsync
+        .mutex("name")
+        .wait(Wait::tries(1))
+        .lock()
+        .await
+        .unwrap_err();
 
     wait_until_empty(&servers[3..], DEADLINE);
 }
@@ -112,13 +131,30 @@ async fn connecting_fails_with_a_majority_down_and_names_those_nodes() {
     servers[0].kill();
     servers[1].kill();
 
-    let error = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap_err();
+    let error = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap_err();
 
-    assert!(matches!(error, Error::NoQuorum { operation: Operation::Connect, name: None, .. }), "{error:?}");
+    assert!(
+        matches!(
+            error,
+            Error::NoQuorum {
+                operation: Operation::Connect,
+                name: None,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
     let (first, second) = (servers[0].url(), servers[1].url());
     assert_contains(
         &error.to_string(),
-        &["no quorum to connect: 2 of 3", &first, &second, "connection refused"],
+        &[
+            "no quorum to connect: 2 of 3",
+            &first,
+            &second,
+            "connection refused",
+        ],
     );
 }
 
@@ -132,8 +168,20 @@ async fn extending_fails_with_a_majority_killed_and_the_guard_stays_valid() {
 
     let error = guard.extend().await.unwrap_err();
 
-    assert!(matches!(error, Error::NoQuorum { operation: Operation::Extend, .. }), "{error:?}");
-    assert!(guard.is_valid(), "a failed extension leaves the guard valid");
+    assert!(
+        matches!(
+            error,
+            Error::NoQuorum {
+                operation: Operation::Extend,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
+    assert!(
+        guard.is_valid(),
+        "a failed extension leaves the guard valid"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,19 +196,21 @@ async fn extending_without_a_quorum_does_not_report_an_expired_lock() {
     let error = guard.extend().await.unwrap_err();
 
     assert!(guard.is_valid());
-    assert!(matches!(error, Error::NoQuorum { .. }), "two of three are down, but: {error}");
+    assert!(
+        matches!(error, Error::NoQuorum { .. }),
+        "two of three are down, but: {error}"
+    );
 }
 
-/// Waits until `redsync` reports that it cannot connect. The first request only learns that the connection
-/// broke.
+/// Waits until `redsync` reports that it cannot connect. The first request only learns that the
+/// connection broke.
 async fn wait_until_unreachable(redsync: &Redsync, server: &RedisServer) {
     let began = Stopwatch::start();
     loop {
         let inspection = redsync.inspect("no matter which").await.unwrap();
-        let is_noticed = inspection
-            .nodes()
-            .iter()
-            .any(|report| report.node == server.url() && report.answer.as_ref().is_err_and(is_unreachable));
+        let is_noticed = inspection.nodes().iter().any(|report| {
+            report.node == server.url() && report.answer.as_ref().is_err_and(is_unreachable)
+        });
         if is_noticed {
             return;
         }
@@ -184,7 +234,16 @@ async fn unlocking_without_a_quorum_returns_no_quorum() {
 
     let error = unlocked.unwrap_err();
     assert!(took < REQUEST_TIMEOUT + SLACK, "{took:?}");
-    assert!(matches!(error, Error::NoQuorum { operation: Operation::Unlock, .. }), "{error:?}");
+    assert!(
+        matches!(
+            error,
+            Error::NoQuorum {
+                operation: Operation::Unlock,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
     wait_until_empty(&servers[2..], DEADLINE);
 }
 
@@ -208,7 +267,11 @@ async fn a_hung_node_does_not_delay_the_lock() {
         floors.push(timed(work(&healthy)).await.0);
         let (took, ()) = timed(work(&mutex)).await;
 
-        assert!(took < SLACK, "{took:?}, {:?} after the node hung", began.elapsed());
+        assert!(
+            took < SLACK,
+            "{took:?}, {:?} after the node hung",
+            began.elapsed()
+        );
         after_time_out.extend((began.elapsed() > timeout).then_some(took));
         // Leaves the processors to other tests.
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -224,7 +287,9 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     servers[0].pause();
     servers[2].pause();
 
-    let mutex = redsync.mutex("name").with(LockOptions::new().wait(Wait::tries(1)));
+    let mutex = redsync
+        .mutex("name")
+        .with(LockOptions::new().wait(Wait::tries(1)));
     let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     let error = locked.unwrap_err();
@@ -233,7 +298,9 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     };
     let mut silent: Vec<&str> = nodes
         .iter()
-        .filter(|node| matches!(node, NodeError::Timeout { after, .. } if *after == REQUEST_TIMEOUT))
+        .filter(
+            |node| matches!(node, NodeError::Timeout { after, .. } if *after == REQUEST_TIMEOUT),
+        )
         .map(NodeError::node)
         .collect();
     silent.sort_unstable();
@@ -241,8 +308,14 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     expected.sort_unstable();
     assert_eq!(silent, expected);
     let said = format!("{} did not answer within 400ms", servers[2].url());
-    assert_contains(&error.to_string(), &["no quorum to take lock \"name\"", &said]);
-    assert!(took.real >= REQUEST_TIMEOUT && took.net < 2 * REQUEST_TIMEOUT + SLACK, "{took:?}");
+    assert_contains(
+        &error.to_string(),
+        &["no quorum to take lock \"name\"", &said],
+    );
+    assert!(
+        took.real >= REQUEST_TIMEOUT && took.net < 2 * REQUEST_TIMEOUT + SLACK,
+        "{took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,15 +324,23 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
-        let options = LockOptions::new().expiry(Duration::from_secs(expiry)).wait(Wait::tries(1));
+        let options = LockOptions::new()
+            .expiry(Duration::from_secs(expiry))
+            .wait(Wait::tries(1));
         let mutex = redsync.mutex("name").with(options);
 
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         let share = Duration::from_millis(share);
         let error = locked.unwrap_err();
-        assert!(matches!(error.nodes(), [NodeError::Timeout { after, .. }] if *after == share), "{error}");
-        assert!(took.real >= share && took.net < share + SLACK, "{took:?} for {share:?}");
+        assert!(
+            matches!(error.nodes(), [NodeError::Timeout { after, .. }] if *after == share),
+            "{error}"
+        );
+        assert!(
+            took.real >= share && took.net < share + SLACK,
+            "{took:?} for {share:?}"
+        );
     }
 }
 
@@ -267,7 +348,10 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
 async fn the_client_releases_leases_of_a_hung_majority_after_it_resumes() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(60)).timeout_factor(0.005);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(60))
+        .timeout_factor(0.005);
     let guard = mutex.lock().await.unwrap();
     servers[0].pause();
     servers[1].pause();
@@ -327,7 +411,10 @@ async fn a_resumed_server_votes_again() {
     let redsync = connect(&servers).await;
     servers[0].pause();
     // Enough unanswered requests that the client abandons the connection.
-    let before = redsync.mutex("before").expiry(Duration::from_secs(1)).fail_fast(false);
+    let before = redsync
+        .mutex("before")
+        .expiry(Duration::from_secs(1))
+        .fail_fast(false);
     for _ in 0..4 {
         // On a busy machine, the other servers may miss the deadline of 250 ms, too.
         let _ = before.lock().await.unwrap().unlock().await;
@@ -337,7 +424,12 @@ async fn a_resumed_server_votes_again() {
 
     let resumed = Stopwatch::start();
     loop {
-        let guard = redsync.mutex("after").fail_fast(false).lock().await.unwrap();
+        let guard = redsync
+            .mutex("after")
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap();
         let has_voted = servers[0].get("after").is_some();
         guard.unlock().await.unwrap();
         if has_voted {
@@ -353,7 +445,14 @@ async fn the_client_replaces_a_silent_connection() {
     let server = RedisServer::start();
     let proxy = MutingProxy::to(&server);
     let redsync = Redsync::connect([&proxy.url]).await.unwrap();
-    redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     // At this expiry, the request deadline is 50 ms.
     let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
 
@@ -363,7 +462,11 @@ async fn the_client_replaces_a_silent_connection() {
     while mutex.try_lock().await.is_err() {
         assert!(muted.net() < DEADLINE, "the connection is never replaced");
     }
-    assert!(muted.net() < Duration::from_secs(3), "{:?}", muted.elapsed());
+    assert!(
+        muted.net() < Duration::from_secs(3),
+        "{:?}",
+        muted.elapsed()
+    );
 }
 
 /// A proxy whose existing connections can go silent, without data and without their end, while new
@@ -392,7 +495,11 @@ impl MutingProxy {
                 }
             }
         });
-        Self { url: format!("redis+unix://{}", entrance.display()), generation, _directory: directory }
+        Self {
+            url: format!("redis+unix://{}", entrance.display()),
+            generation,
+            _directory: directory,
+        }
     }
 
     /// Silences all existing connections.
@@ -401,7 +508,12 @@ impl MutingProxy {
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, own: usize, current: Arc<AtomicUsize>) {
+async fn carry(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    own: usize,
+    current: Arc<AtomicUsize>,
+) {
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         let is_muted = current.load(Ordering::SeqCst) != own;

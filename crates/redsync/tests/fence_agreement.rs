@@ -1,4 +1,5 @@
-//! Agreement on a fence while some nodes answer slowly or not at all. Time is paused, so durations are exact.
+//! Agreement on a fence while some nodes answer slowly or not at all. Time is paused, so durations
+//! are exact.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +23,12 @@ fn node() -> Scripted {
 }
 
 fn over(nodes: &[Scripted]) -> Redsync {
-    Redsync::builder().clock(clock()).restart_guard(true).nodes(nodes.to_vec()).build().unwrap()
+    Redsync::builder()
+        .clock(clock())
+        .restart_guard(true)
+        .nodes(nodes.to_vec())
+        .build()
+        .unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,13 +44,19 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
     let callers: Vec<_> = (0..8)
         .map(|_| {
             // Short, because a caller reports an error only after it has failed for one expiry.
-            let mutex = over(&nodes).mutex("name").expiry(Duration::from_millis(500)).fenced();
+            let mutex = over(&nodes)
+                .mutex("name")
+                .expiry(Duration::from_millis(500))
+                .fenced();
             let last = Arc::clone(&last);
             tokio::spawn(async move {
                 for _ in 0..100 {
                     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{error}"));
                     let mine = usize::try_from(guard.fence().as_u64()).unwrap();
-                    assert!(last.fetch_max(mine, Ordering::SeqCst) < mine, "fence {mine}");
+                    assert!(
+                        last.fetch_max(mine, Ordering::SeqCst) < mine,
+                        "fence {mine}"
+                    );
                     guard.unlock().await.unwrap();
                 }
             })
@@ -57,12 +69,20 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
 
 /// Raises the counter of `node` to `ahead` beyond its clock.
 async fn count(node: &Scripted, ahead: Duration) {
-    let (name, token) = (LockName::new("name").unwrap(), Token::from_text("before").unwrap());
+    let (name, token) = (
+        LockName::new("name").unwrap(),
+        Token::from_text("before").unwrap(),
+    );
     let fence = clock().wall_micros() + u64::try_from(ahead.as_micros()).unwrap();
     let mut claim = Claim::new(name, token, Expiry::new(Duration::from_secs(8)).unwrap());
-    claim.fence = Some(Proposal::new(Fence::new(fence).unwrap(), Duration::from_secs(60)));
+    claim.fence = Some(Proposal::new(
+        Fence::new(fence).unwrap(),
+        Duration::from_secs(60),
+    ));
     node.acquire(&claim).await.unwrap();
-    node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
+    node.release(&claim.name, &claim.token, Succession::HandOver)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,10 +93,20 @@ async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
     count(&nodes[2], Duration::from_millis(900)).await;
     let began = Instant::now();
 
-    let guard = over(&nodes).mutex("name").fenced().try_lock().await.unwrap().expect("the lock is free");
+    let guard = over(&nodes)
+        .mutex("name")
+        .fenced()
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lock is free");
 
     // Less than the request deadline of the silent node, 400 ms.
-    assert!(began.elapsed() < Duration::from_millis(350), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_millis(350),
+        "{:?}",
+        began.elapsed()
+    );
     let highest = nodes[2].inspect(guard.name()).await.unwrap().fence;
     assert_eq!(Some(guard.fence()), highest);
 }
@@ -84,7 +114,9 @@ async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
 /// Returns three nodes with different counters. Two of them do not answer `extend`.
 async fn nodes_that_cannot_agree() -> [Scripted; 3] {
     let nodes = [0; 3].map(|_| node());
-    nodes[..2].iter().for_each(|node| node.hangs(&[Kind::Extend]));
+    nodes[..2]
+        .iter()
+        .for_each(|node| node.hangs(&[Kind::Extend]));
     count(&nodes[1], Duration::from_millis(500)).await;
     count(&nodes[2], Duration::from_millis(900)).await;
     nodes
@@ -92,23 +124,38 @@ async fn nodes_that_cannot_agree() -> [Scripted; 3] {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
-    // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on for 8 s.
+    // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on
+    // for 8 s.
     let mutex = |nodes: &[Scripted]| over(nodes).mutex("name").fenced();
     let (ends, most) = (Duration::from_millis(300), Duration::from_millis(2_500));
 
     for polling in [true, false] {
         let nodes = nodes_that_cannot_agree().await;
         // These nodes do not answer the releases either.
-        nodes[..2].iter().for_each(|node| node.hangs(&[Kind::Release]));
+        nodes[..2]
+            .iter()
+            .for_each(|node| node.hangs(&[Kind::Release]));
         let wait = Wait::up_to(ends);
-        let wait = if polling { wait.retry_delay(Duration::from_millis(10)) } else { wait };
+        let wait = if polling {
+            wait.retry_delay(Duration::from_millis(10))
+        } else {
+            wait
+        };
         let mutex = mutex(&nodes).wait(wait);
         let began = Instant::now();
 
         let error = mutex.lock().await.unwrap_err();
 
-        assert!(began.elapsed() >= ends, "polling: {polling}, {:?}: {error}", began.elapsed());
-        assert!(began.elapsed() < most, "polling: {polling}, {:?}: {error}", began.elapsed());
+        assert!(
+            began.elapsed() >= ends,
+            "polling: {polling}, {:?}: {error}",
+            began.elapsed()
+        );
+        assert!(
+            began.elapsed() < most,
+            "polling: {polling}, {:?}: {error}",
+            began.elapsed()
+        );
     }
 }
 
@@ -121,7 +168,10 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let mutex = over(&nodes).mutex("name").expiry(Duration::from_millis(600)).fenced();
+    let mutex = over(&nodes)
+        .mutex("name")
+        .expiry(Duration::from_millis(600))
+        .fenced();
     let caller = tokio::spawn(async move { mutex.lock().await });
     until_asked(1).await;
     let holder = over(&nodes).mutex("name").lock().await.unwrap();
@@ -135,7 +185,10 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
     for node in &nodes {
         node.answers(&[Kind::Extend]);
     }
-    let _guard = caller.await.unwrap().unwrap_or_else(|error| panic!("{error}"));
+    let _guard = caller
+        .await
+        .unwrap()
+        .unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,9 +197,11 @@ async fn a_fenced_lease_is_adopted_although_the_counter_has_grown() {
     let mutex = over(std::slice::from_ref(&node)).mutex("name").fenced();
     let guard = mutex.lock().await.unwrap();
     let (fence, lease) = (guard.fence(), guard.into_lease());
-    // The node loses the lease. Another client takes and releases the lock. Then the first token takes it
-    // again.
-    node.release(lease.name(), lease.token(), Succession::HandOver).await.unwrap();
+    // The node loses the lease. Another client takes and releases the lock. Then the first token
+    // takes it again.
+    node.release(lease.name(), lease.token(), Succession::HandOver)
+        .await
+        .unwrap();
     count(&node, Duration::from_millis(1)).await;
     let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
     let again = Claim::new(lease.name().clone(), lease.token().clone(), expiry);
@@ -178,40 +233,73 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
         }
         nodes[0].applies_after(&[slow], || tokio::time::sleep(Duration::from_millis(60)));
         // The caller must not wait for the request deadline, which is 1 s with this factor.
-        let (mutex, began) = (redsync.mutex("name").timeout_factor(0.125).fenced(), Instant::now());
+        let (mutex, began) = (
+            redsync.mutex("name").timeout_factor(0.125).fenced(),
+            Instant::now(),
+        );
 
         let guard = mutex.lock().await.unwrap();
 
         let ahead = guard.fence().as_u64().saturating_sub(clock().wall_micros());
-        assert!(ahead < 2_000_000, "slow {slow:?}: the fence is {ahead} us ahead");
-        assert!(began.elapsed() < Duration::from_millis(900), "slow {slow:?}: {:?}", began.elapsed());
+        assert!(
+            ahead < 2_000_000,
+            "slow {slow:?}: the fence is {ahead} us ahead"
+        );
+        assert!(
+            began.elapsed() < Duration::from_millis(900),
+            "slow {slow:?}: {:?}",
+            began.elapsed()
+        );
         guard.unlock().await.unwrap();
-        let _guard = mutex.lock().await.unwrap_or_else(|error| panic!("slow {slow:?}: {error}"));
+        let _guard = mutex
+            .lock()
+            .await
+            .unwrap_or_else(|error| panic!("slow {slow:?}: {error}"));
     }
 }
 
 /// Raises the counter of `node` to `fence`, far beyond its clock.
 async fn raise(node: &Scripted, fence: u64) {
-    let (name, token) = (LockName::new("name").unwrap(), Token::from_text("before").unwrap());
+    let (name, token) = (
+        LockName::new("name").unwrap(),
+        Token::from_text("before").unwrap(),
+    );
     let mut claim = Claim::new(name, token, Expiry::new(Duration::from_secs(8)).unwrap());
     claim.fence = Some(Proposal::new(Fence::MIN, Duration::from_secs(60)));
     node.acquire(&claim).await.unwrap();
-    claim.fence = Some(Proposal::new(Fence::new(fence).unwrap(), Duration::from_secs(60)));
+    claim.fence = Some(Proposal::new(
+        Fence::new(fence).unwrap(),
+        Duration::from_secs(60),
+    ));
     node.extend(&claim, IfFree::Leave).await.unwrap();
-    node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap();
+    node.release(&claim.name, &claim.token, Succession::HandOver)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_on_a_release_does_not_extend_the_wait_limit() {
     let nodes = [0; 3].map(|_| node());
     let expiry = Duration::from_secs(60);
-    let _held = over(&nodes).mutex("name").expiry(expiry).lock().await.unwrap();
+    let _held = over(&nodes)
+        .mutex("name")
+        .expiry(expiry)
+        .lock()
+        .await
+        .unwrap();
     nodes[0].hangs(&[Kind::Release]);
     let began = Instant::now();
 
-    let waiting = over(&nodes).mutex("name").expiry(expiry).wait(Duration::from_millis(300));
+    let waiting = over(&nodes)
+        .mutex("name")
+        .expiry(expiry)
+        .wait(Duration::from_millis(300));
     waiting.lock().await.unwrap_err();
 
     // At this expiry, the node may take 2 s to answer.
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(1),
+        "{:?}",
+        began.elapsed()
+    );
 }

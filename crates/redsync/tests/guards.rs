@@ -5,7 +5,9 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty,
+};
 use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers, wait_until};
 
@@ -17,7 +19,13 @@ const SHORT: Duration = Duration::from_millis(300);
 /// Returns a guard that has expired on its own clock and on `server`'s.
 async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
     let name = mutex.name().to_owned();
-    let guard = mutex.expiry(SHORT).timeout_factor(0.5).renew(false).lock().await.unwrap();
+    let guard = mutex
+        .expiry(SHORT)
+        .timeout_factor(0.5)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     wait_until("the guard and its key have expired", DEADLINE, || {
         !guard.is_valid() && server.get(&name).is_none()
     });
@@ -39,9 +47,19 @@ async fn try_lock_returns_none_for_a_held_lock() {
 async fn locking_a_held_lock_fails_and_names_the_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let _held = redsync.mutex("name").owner("web-2:311").lock().await.unwrap();
+    let _held = redsync
+        .mutex("name")
+        .owner("web-2:311")
+        .lock()
+        .await
+        .unwrap();
 
-    let error = redsync.mutex("name").wait(Wait::tries(2)).lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .wait(Wait::tries(2))
+        .lock()
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     assert_contains(&error.to_string(), &["lock \"name\" is held by web-2:311"]);
@@ -52,7 +70,13 @@ async fn an_unlocked_lock_is_free_at_once() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
     for _ in 0..50 {
-        ann.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+        ann.mutex("name")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
 
         let tried = bob.mutex("name").try_lock().await.unwrap();
 
@@ -63,10 +87,19 @@ async fn an_unlocked_lock_is_free_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_owners_label_is_part_of_the_key() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder().urls([server.url()]).owner("batch").build().unwrap();
+    let redsync = Redsync::builder()
+        .urls([server.url()])
+        .owner("batch")
+        .build()
+        .unwrap();
 
     let _default = redsync.mutex("default").lock().await.unwrap();
-    let _own = redsync.mutex("own").owner("web-2:311").lock().await.unwrap();
+    let _own = redsync
+        .mutex("own")
+        .owner("web-2:311")
+        .lock()
+        .await
+        .unwrap();
 
     assert!(server.get("default").unwrap().ends_with("@batch"));
     assert!(server.get("own").unwrap().ends_with("@web-2:311"));
@@ -97,7 +130,10 @@ async fn extending_renews_the_lease_on_every_node() {
 
         for server in &servers {
             let left = server.pttl("name");
-            assert!((50_000..=60_000).contains(&left), "{left} ms on one of {nodes}");
+            assert!(
+                (50_000..=60_000).contains(&left),
+                "{left} ms on one of {nodes}"
+            );
         }
     }
 }
@@ -106,7 +142,12 @@ async fn extending_renews_the_lease_on_every_node() {
 async fn extend_by_sets_the_remaining_time() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").timeout_factor(0.5).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap();
 
     guard.extend_by(MINUTE).await.unwrap();
     assert!((50_000..=60_000).contains(&server.pttl("name")));
@@ -151,8 +192,14 @@ async fn extending_an_expired_guard_asks_no_server() {
             matches!(&error, Error::Lost(lost) if !lost.was_released() && lost.cause().is_none()),
             "{error:?}"
         );
-        assert_eq!(error.to_string(), "lock \"name\" was lost: its time ran out");
-        assert_eq!(server.command_count("evalsha") + server.command_count("eval"), asked);
+        assert_eq!(
+            error.to_string(),
+            "lock \"name\" was lost: its time ran out"
+        );
+        assert_eq!(
+            server.command_count("evalsha") + server.command_count("eval"),
+            asked
+        );
         assert_eq!(server.get("name"), None);
     }
 }
@@ -162,7 +209,11 @@ async fn an_expired_guard_stays_lost_although_its_key_still_exists() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     // With this drift factor, the guard is valid for 300 ms of the 60 s.
-    let mutex = redsync.mutex("name").expiry(MINUTE).drift_factor(0.995).renew(false);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(MINUTE)
+        .drift_factor(0.995)
+        .renew(false);
     let guard = mutex.lock().await.unwrap();
     wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
     let before = server.pttl("name");
@@ -179,7 +230,11 @@ async fn unlocking_a_lost_guard_fails_at_once() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     // The guard is valid for 300 ms of the 60 s, and a request to the hung server would take 2 s.
-    let mutex = redsync.mutex("name").expiry(MINUTE).drift_factor(0.995).renew(false);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(MINUTE)
+        .drift_factor(0.995)
+        .renew(false);
     let guard = mutex.lock().await.unwrap();
     wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
     server.pause();
@@ -188,8 +243,14 @@ async fn unlocking_a_lost_guard_fails_at_once() {
 
     let error = unlocked.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert_eq!(error.to_string(), "lock \"name\" was lost: its time ran out");
-    assert!(took < Duration::from_millis(500), "{took:?}: this must not ask a server");
+    assert_eq!(
+        error.to_string(),
+        "lock \"name\" was lost: its time ran out"
+    );
+    assert!(
+        took < Duration::from_millis(500),
+        "{took:?}: this must not ask a server"
+    );
     server.resume();
 }
 
@@ -203,7 +264,10 @@ async fn unlocking_fails_with_already_expired_after_the_server_lost_the_key() {
     let error = guard.unlock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::AlreadyExpired);
-    assert_contains(&error.to_string(), &["cannot release lock \"name\": its lease has ended"]);
+    assert_contains(
+        &error.to_string(),
+        &["cannot release lock \"name\": its lease has ended"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,7 +280,10 @@ async fn unlocking_fails_and_leaves_the_key_of_a_new_holder() {
     let error = guard.unlock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
-    assert_contains(&error.to_string(), &["cannot release lock \"name\": it is now held by other:1"]);
+    assert_contains(
+        &error.to_string(),
+        &["cannot release lock \"name\": it is now held by other:1"],
+    );
     assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
     assert!(server.pttl("name") > 50_000);
 }
@@ -226,13 +293,21 @@ async fn extending_fails_and_leaves_the_key_of_a_new_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     for repair in [false, true] {
-        let guard = redsync.mutex("name").repair_on_extend(repair).lock().await.unwrap();
+        let guard = redsync
+            .mutex("name")
+            .repair_on_extend(repair)
+            .lock()
+            .await
+            .unwrap();
         server.set("name", "5f1c@other:1", Some(60_000));
 
         let error = guard.extend().await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Taken);
-        assert_contains(&error.to_string(), &["cannot extend lock \"name\": it is now held by other:1"]);
+        assert_contains(
+            &error.to_string(),
+            &["cannot extend lock \"name\": it is now held by other:1"],
+        );
         assert!(!guard.is_valid(), "the server has denied the lease");
         assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
         drop(guard);
@@ -265,7 +340,10 @@ async fn extending_retakes_the_lease_on_a_node_that_lost_it() {
 
     guard.extend().await.unwrap();
 
-    assert_eq!(servers[1].get("name").as_deref(), Some(guard.token().as_str()));
+    assert_eq!(
+        servers[1].get("name").as_deref(),
+        Some(guard.token().as_str())
+    );
     assert!((1..=8_000).contains(&servers[1].pttl("name")));
     guard.unlock().await.unwrap();
     assert_eq!(keys_on(&servers), []);
@@ -289,7 +367,10 @@ async fn extending_takes_the_lease_on_a_node_that_was_down_before() {
 async fn wait_until_repaired(guard: &Guard, server: &RedisServer) {
     let began = std::time::Instant::now();
     while server.get(guard.name().as_str()).is_none() {
-        assert!(began.elapsed() < DEADLINE, "the guard never retakes the key");
+        assert!(
+            began.elapsed() < DEADLINE,
+            "the guard never retakes the key"
+        );
         guard.extend().await.unwrap();
         // The pause between two extensions.
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -315,7 +396,10 @@ async fn extending_never_overwrites_the_key_of_another_holder() {
 async fn without_repair_a_node_that_lost_the_key_stays_empty() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").repair_on_extend(false).fail_fast(false);
+    let mutex = redsync
+        .mutex("name")
+        .repair_on_extend(false)
+        .fail_fast(false);
     let guard = mutex.lock().await.unwrap();
     servers[1].flushall();
 
@@ -348,7 +432,10 @@ async fn extending_fails_with_already_expired_after_a_majority_lost_the_lease() 
 async fn a_lost_guard_is_never_valid_again() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").repair_on_extend(false).fail_fast(false);
+    let mutex = redsync
+        .mutex("name")
+        .repair_on_extend(false)
+        .fail_fast(false);
     let guard = mutex.lock().await.unwrap();
     let token = guard.token().to_string();
     servers[0].flushall();
@@ -395,7 +482,13 @@ async fn draining_waits_for_the_releases_of_dropped_guards() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     for number in 0..100 {
-        drop(redsync.mutex(format!("name {number}")).lock().await.unwrap());
+        drop(
+            redsync
+                .mutex(format!("name {number}"))
+                .lock()
+                .await
+                .unwrap(),
+        );
     }
 
     assert!(redsync.drain(DEADLINE).await);
@@ -408,16 +501,24 @@ async fn a_guard_is_never_valid_for_longer_than_its_key() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
-    let mutex = redsync.mutex("name").drift_factor(0.0).expiry(Duration::from_secs(5)).timeout_factor(0.25);
+    let mutex = redsync
+        .mutex("name")
+        .drift_factor(0.0)
+        .expiry(Duration::from_secs(5))
+        .timeout_factor(0.25);
     for round in 0..300 {
         let guard = mutex.lock().await.unwrap();
         if round % 2 == 1 {
             guard.extend().await.unwrap();
         }
-        // Asks the server first: until the test reads `remaining`, the server's time can only decrease.
+        // Asks the server first: until the test reads `remaining`, the server's time can only
+        // decrease.
         let server_time = Duration::from_millis(u64::try_from(server.pttl("name")).unwrap());
         let guard_time = guard.remaining();
-        assert!(guard_time <= server_time, "{guard_time:?} of {server_time:?}, round {round}");
+        assert!(
+            guard_time <= server_time,
+            "{guard_time:?} of {server_time:?}, round {round}"
+        );
         guard.unlock().await.unwrap();
     }
 }
@@ -433,7 +534,10 @@ async fn tasks_that_share_a_mutex_have_separate_guards() {
     assert!(sibling.is_valid() && !stale.is_valid());
     stale.unlock().await.unwrap_err();
 
-    assert_eq!(server.get("name").as_deref(), Some(sibling.token().as_str()));
+    assert_eq!(
+        server.get("name").as_deref(),
+        Some(sibling.token().as_str())
+    );
     sibling.unlock().await.unwrap();
 }
 
@@ -456,7 +560,10 @@ async fn exactly_one_of_a_hundred_concurrent_tries_gets_the_lock() {
 
     assert_eq!(tried.iter().filter(|locked| locked.is_ok()).count(), 1);
     assert!(
-        tried.iter().filter_map(|locked| locked.as_ref().err()).all(|error| error.kind() == ErrorKind::Taken)
+        tried
+            .iter()
+            .filter_map(|locked| locked.as_ref().err())
+            .all(|error| error.kind() == ErrorKind::Taken)
     );
 }
 
@@ -472,12 +579,15 @@ async fn polling_clients_exclude_one_another_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_and_polling_clients_exclude_one_another_under_load() {
-    assert_exclusive_under_load(|task, mutex| if task % 2 == 0 { mutex } else { polling(mutex) }).await;
+    assert_exclusive_under_load(|task, mutex| if task % 2 == 0 { mutex } else { polling(mutex) })
+        .await;
 }
 
 fn polling(mutex: Mutex) -> Mutex {
-    mutex
-        .wait(Wait::up_to(MINUTE).retry_delay_fn(|_| Duration::from_micros(rand::random_range(1_000..5_000))))
+    mutex.wait(
+        Wait::up_to(MINUTE)
+            .retry_delay_fn(|_| Duration::from_micros(rand::random_range(1_000..5_000))),
+    )
 }
 
 /// Several tasks increment a counter under one lock. `with` configures each task's mutex.
@@ -490,7 +600,13 @@ async fn assert_exclusive_under_load(with: fn(u32, Mutex) -> Mutex) {
     let mut tasks = Vec::new();
     for task in 0..TASKS {
         // A request may take 2 s, so that a stall of the machine fails no release.
-        let mutex = with(task, connect(&servers).await.mutex("counter").timeout_factor(0.25));
+        let mutex = with(
+            task,
+            connect(&servers)
+                .await
+                .mutex("counter")
+                .timeout_factor(0.25),
+        );
         let counter = Arc::clone(&counter);
         tasks.push(tokio::spawn(async move {
             for _ in 0..ROUNDS {
@@ -535,7 +651,10 @@ async fn names_may_hold_any_character() {
     for name in names {
         let guard = redsync.mutex(name).lock().await.unwrap();
         assert_eq!(server.keys(), [name]);
-        assert!(redsync.mutex(name).try_lock().await.unwrap().is_none(), "{name:?}");
+        assert!(
+            redsync.mutex(name).try_lock().await.unwrap().is_none(),
+            "{name:?}"
+        );
         guard.extend().await.unwrap();
         guard.unlock().await.unwrap();
         assert_eq!(server.keys(), [""; 0], "{name:?}");
@@ -567,13 +686,21 @@ async fn threads_with_separate_runtimes_exclude_one_another() {
                     start.wait();
                     runtime.block_on(async {
                         let redsync = Redsync::connect([&url]).await.unwrap();
-                        let tried = redsync.mutex("name").expiry(MINUTE).try_lock().await.unwrap();
+                        let tried = redsync
+                            .mutex("name")
+                            .expiry(MINUTE)
+                            .try_lock()
+                            .await
+                            .unwrap();
                         tried.map(Guard::into_lease)
                     })
                 })
             })
             .collect();
-        threads.into_iter().filter_map(|thread| thread.join().unwrap()).count()
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().unwrap())
+            .count()
     });
     assert_eq!(holders, 1);
 }

@@ -1,11 +1,12 @@
-//! 32 processes use each kind of lock, while a node crashes and restarts each second. Each process notes when
-//! it held which lock, by the clock that all processes share. The test then checks the whole history.
+//! 32 processes use each kind of lock, while a node crashes and restarts each second. Each process
+//! notes when it held which lock, by the clock that all processes share. The test then checks the
+//! whole history.
 //!
-//! A use counts only if the lock was still valid after the work. So a process that stalls beyond its expiry
-//! fails no test.
+//! A use counts only if the lock was still valid after the work. So a process that stalls beyond
+//! its expiry fails no test.
 //!
-//! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes. Default:
-//! 1 s on three nodes.
+//! `REDSYNC_HISTORY_SECONDS` sets the duration for each kind of lock on one, three and five nodes.
+//! Default: 1 s on three nodes.
 
 use std::collections::HashMap;
 use std::env;
@@ -28,14 +29,23 @@ use tokio::time::sleep;
 const PROCESSES: usize = 32;
 
 /// The kinds of locks.
-const KINDS: [&str; 6] = ["mutex", "lock_all", "rw_mutex", "semaphore", "election", "once"];
+const KINDS: [&str; 6] = [
+    "mutex",
+    "lock_all",
+    "rw_mutex",
+    "semaphore",
+    "election",
+    "once",
+];
 
 /// The period of the job of the kind `once`.
 const PERIOD: Duration = Duration::from_secs(1);
 
 #[test]
 fn under_restarts_each_kind_of_lock_keeps_its_promise() {
-    let seconds = env::var("REDSYNC_HISTORY_SECONDS").ok().map(|seconds| seconds.parse().unwrap());
+    let seconds = env::var("REDSYNC_HISTORY_SECONDS")
+        .ok()
+        .map(|seconds| seconds.parse().unwrap());
     let numbers: &[usize] = if seconds.is_some() { &[1, 3, 5] } else { &[3] };
     let seconds = seconds.unwrap_or(1);
     for kind in KINDS {
@@ -43,8 +53,14 @@ fn under_restarts_each_kind_of_lock_keeps_its_promise() {
             for &nodes in numbers {
                 scope.spawn(move || {
                     let uses = history(kind, nodes, Duration::from_secs(seconds));
-                    println!("{kind} on {nodes} nodes: {} uses in {seconds} s", uses.len());
-                    assert!(!uses.is_empty(), "{kind} on {nodes} nodes: no process got a lock");
+                    println!(
+                        "{kind} on {nodes} nodes: {} uses in {seconds} s",
+                        uses.len()
+                    );
+                    assert!(
+                        !uses.is_empty(),
+                        "{kind} on {nodes} nodes: no process got a lock"
+                    );
                     check(uses);
                 });
             }
@@ -66,26 +82,47 @@ struct Use {
 impl Use {
     fn exclusive(name: &str, held: Range<u64>, fence: Option<Fence>) -> Self {
         let fence = fence.map(|fence| fence.as_u64());
-        Self { name: name.to_owned(), held, is_reader: false, fence, arrived: None }
+        Self {
+            name: name.to_owned(),
+            held,
+            is_reader: false,
+            fence,
+            arrived: None,
+        }
     }
 }
 
 /// Compares each use with the earlier ones of the same lock.
 fn check(mut uses: Vec<Use>) {
     uses.sort_by_key(|it| it.held.start);
-    let (mut last_writers, mut last_to_end) = (HashMap::<&str, &Use>::new(), HashMap::<&str, &Use>::new());
+    let (mut last_writers, mut last_to_end) =
+        (HashMap::<&str, &Use>::new(), HashMap::<&str, &Use>::new());
     for this in &uses {
         if let Some(writer) = last_writers.get(&*this.name) {
-            assert!(writer.held.end <= this.held.start, "two holders: {writer:?} and {this:?}");
-            assert!(this.fence.is_none() || writer.fence < this.fence, "{this:?} follows {writer:?}");
-            // A job is due after two thirds of a period at the earliest. `Turn::scheduled` proves nothing:
-            // two runs may share it.
-            let gap = writer.arrived.map(|arrived| Duration::from_nanos(this.held.start - arrived));
-            assert!(gap.is_none_or(|gap| gap > PERIOD * 2 / 3), "a job ran twice: {writer:?} and {this:?}");
+            assert!(
+                writer.held.end <= this.held.start,
+                "two holders: {writer:?} and {this:?}"
+            );
+            assert!(
+                this.fence.is_none() || writer.fence < this.fence,
+                "{this:?} follows {writer:?}"
+            );
+            // A job is due after two thirds of a period at the earliest. `Turn::scheduled` proves
+            // nothing: two runs may share it.
+            let gap = writer
+                .arrived
+                .map(|arrived| Duration::from_nanos(this.held.start - arrived));
+            assert!(
+                gap.is_none_or(|gap| gap > PERIOD * 2 / 3),
+                "a job ran twice: {writer:?} and {this:?}"
+            );
         }
         if !this.is_reader {
             if let Some(other) = last_to_end.get(&*this.name) {
-                assert!(other.held.end <= this.held.start, "two holders: {other:?} and {this:?}");
+                assert!(
+                    other.held.end <= this.held.start,
+                    "two holders: {other:?} and {this:?}"
+                );
             }
             last_writers.insert(&this.name, this);
         }
@@ -99,9 +136,19 @@ fn check(mut uses: Vec<Use>) {
 /// Lets processes use locks of this kind for `time`, while nodes restart.
 fn history(kind: &str, nodes: usize, time: Duration) -> Vec<Use> {
     // Without `fsync`, a killed server loses nothing, because the kernel has its data.
-    let servers: Vec<RedisServer> =
-        (0..nodes).map(|_| RedisServer::builder().persistent().config("appendfsync", "no").start()).collect();
-    let urls = servers.iter().map(RedisServer::url).collect::<Vec<_>>().join(" ");
+    let servers: Vec<RedisServer> = (0..nodes)
+        .map(|_| {
+            RedisServer::builder()
+                .persistent()
+                .config("appendfsync", "no")
+                .start()
+        })
+        .collect();
+    let urls = servers
+        .iter()
+        .map(RedisServer::url)
+        .collect::<Vec<_>>()
+        .join(" ");
     let directory = TempDir::new().unwrap();
     let mut workers: Vec<Worker> = (0..redsync_testkit::repetitions(8, PROCESSES))
         .map(|number| Worker::start(kind, &directory.path().join(number.to_string()), &urls))
@@ -134,13 +181,22 @@ struct Worker {
 impl Worker {
     fn start(kind: &str, report: &Path, urls: &str) -> Self {
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "histories::worker", "--ignored", "--nocapture", "--test-threads=1"])
+            .args([
+                "--exact",
+                "histories::worker",
+                "--ignored",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .envs([("KIND", kind), ("URLS", urls)])
             .current_dir(report.parent().unwrap())
             .stdout(Stdio::null())
             .stderr(File::create(report).unwrap())
             .spawn();
-        Self { child: child.unwrap(), report: report.to_owned() }
+        Self {
+            child: child.unwrap(),
+            report: report.to_owned(),
+        }
     }
 
     /// Waits for its end, and returns its uses.
@@ -163,8 +219,13 @@ impl Drop for Worker {
 #[test]
 #[ignore = "the processes of the other test, which starts them"]
 fn worker() {
-    let (Ok(kind), Ok(urls)) = (env::var("KIND"), env::var("URLS")) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (Ok(kind), Ok(urls)) = (env::var("KIND"), env::var("URLS")) else {
+        return;
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let mut uses = Vec::new();
     runtime.block_on(async {
         let redsync = over(urls.split(' ').map(str::to_owned));
@@ -182,21 +243,33 @@ fn worker() {
 }
 
 /// Holds locks of this kind once, and adds that to `uses`.
-async fn use_lock(kind: &str, redsync: &Redsync, uses: &mut Vec<Use>) -> Result<(), Box<dyn Error>> {
+async fn use_lock(
+    kind: &str,
+    redsync: &Redsync,
+    uses: &mut Vec<Use>,
+) -> Result<(), Box<dyn Error>> {
     let options = LockOptions::new().expiry(Duration::from_secs(3));
     match kind {
         "mutex" => {
             let guard = redsync.mutex("name").with(options).fenced().lock().await?;
-            uses.push(Use::exclusive("name", guard.run(work()).await?, Some(guard.fence())));
+            uses.push(Use::exclusive(
+                "name",
+                guard.run(work()).await?,
+                Some(guard.fence()),
+            ));
             guard.unlock().await?;
         }
         "lock_all" => {
             let first = rand::random_range(0..4);
-            let names =
-                [first, (first + rand::random_range(1..4)) % 4].map(|number| format!("name-{number}"));
+            let names = [first, (first + rand::random_range(1..4)) % 4]
+                .map(|number| format!("name-{number}"));
             let guards = redsync.lock_all(&names).with(options).lock().await?;
             let held = guards.run(work()).await?;
-            uses.extend(names.iter().map(|name| Use::exclusive(name, held.clone(), None)));
+            uses.extend(
+                names
+                    .iter()
+                    .map(|name| Use::exclusive(name, held.clone(), None)),
+            );
             guards.unlock().await?;
         }
         "rw_mutex" => {
@@ -205,18 +278,29 @@ async fn use_lock(kind: &str, redsync: &Redsync, uses: &mut Vec<Use>) -> Result<
             let mutex = if is_reader { lock.read() } else { lock.write() };
             let guard = mutex.with(options).fenced().lock().await?;
             let held = guard.run(work()).await?;
-            uses.push(Use { is_reader, ..Use::exclusive("name", held, Some(guard.fence())) });
+            uses.push(Use {
+                is_reader,
+                ..Use::exclusive("name", held, Some(guard.fence()))
+            });
             guard.unlock().await?;
         }
         "semaphore" => {
             let permit = redsync.semaphore("name", 3).with(options).acquire().await?;
             assert!(permit.slot() < 3);
-            uses.push(Use::exclusive(&format!("slot-{}", permit.slot()), permit.run(work()).await?, None));
+            uses.push(Use::exclusive(
+                &format!("slot-{}", permit.slot()),
+                permit.run(work()).await?,
+                None,
+            ));
             permit.release().await?;
         }
         "election" => {
             let leadership = redsync.election("name").with(options).campaign().await?;
-            uses.push(Use::exclusive("name", leadership.run(work()).await?, Some(leadership.term())));
+            uses.push(Use::exclusive(
+                "name",
+                leadership.run(work()).await?,
+                Some(leadership.term()),
+            ));
             leadership.resign().await?;
         }
         "once" => {
@@ -229,7 +313,10 @@ async fn use_lock(kind: &str, redsync: &Redsync, uses: &mut Vec<Use>) -> Result<
             let held = turn.run(work()).await?;
             // The next caller may repeat a run that was not recorded.
             let arrived = turn.finish().await.is_ok().then_some(arrived);
-            uses.push(Use { arrived, ..Use::exclusive("name", held, None) });
+            uses.push(Use {
+                arrived,
+                ..Use::exclusive("name", held, None)
+            });
         }
         _ => panic!("{kind:?} is no kind of lock"),
     }

@@ -23,7 +23,10 @@ async fn inspect_reports_the_holder_and_its_remaining_time() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
-        let mutex = redsync.mutex("name").owner("web-2:311").expiry(Duration::from_secs(60));
+        let mutex = redsync
+            .mutex("name")
+            .owner("web-2:311")
+            .expiry(Duration::from_secs(60));
         let guard = mutex.lock().await.unwrap();
 
         let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
@@ -34,7 +37,10 @@ async fn inspect_reports_the_holder_and_its_remaining_time() {
         let TimeLeft::For(left) = holder.time_left() else {
             panic!("{holder:?}");
         };
-        assert!(left > Duration::from_secs(50) && left <= Duration::from_secs(60), "{left:?}");
+        assert!(
+            left > Duration::from_secs(50) && left <= Duration::from_secs(60),
+            "{left:?}"
+        );
     }
 }
 
@@ -51,7 +57,10 @@ async fn the_remaining_time_is_that_of_a_majority_of_leases() {
     let TimeLeft::For(left) = holder.time_left() else {
         panic!("{holder:?}");
     };
-    assert!(left > Duration::from_secs(10) && left <= Duration::from_secs(20), "{left:?}");
+    assert!(
+        left > Duration::from_secs(10) && left <= Duration::from_secs(20),
+        "{left:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,10 +100,16 @@ async fn inspect_reports_a_failed_node_beside_the_holder() {
 
     let holder = inspection.holder().unwrap();
     assert_eq!(holder.token(), guard.token().as_str());
-    let reported: Vec<(&str, bool)> =
-        inspection.nodes().iter().map(|report| (report.node.as_str(), report.answer.is_ok())).collect();
+    let reported: Vec<(&str, bool)> = inspection
+        .nodes()
+        .iter()
+        .map(|report| (report.node.as_str(), report.answer.is_ok()))
+        .collect();
     let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
-    assert_eq!(reported, [(&*urls[0], true), (&*urls[1], false), (&*urls[2], true)]);
+    assert_eq!(
+        reported,
+        [(&*urls[0], true), (&*urls[1], false), (&*urls[2], true)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +137,10 @@ async fn inspect_waits_for_a_hung_node_for_2500_ms_at_most() {
     let inspection = inspected.unwrap();
     assert_eq!(inspection.state(), LockState::Free);
     let answer = &inspection.nodes()[0].answer;
-    assert!(matches!(answer, Err(NodeError::Timeout { .. })), "{answer:?}");
+    assert!(
+        matches!(answer, Err(NodeError::Timeout { .. })),
+        "{answer:?}"
+    );
     assert!(took < Duration::from_millis(2500), "{took:?}");
 }
 

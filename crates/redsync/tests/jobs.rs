@@ -1,4 +1,5 @@
-//! A scheduled time is either run, or visibly missed: the loop goes on, and each attempt leaves its outcome.
+//! A scheduled time is either run, or visibly missed: the loop goes on, and each attempt leaves its
+//! outcome.
 
 use std::cell::RefCell;
 use std::future::{pending, ready};
@@ -35,12 +36,19 @@ impl Site {
     fn new() -> Self {
         let calendar = Calendar::new();
         let nodes = calendar.nodes(3);
-        Self { monitor: calendar.client(&nodes), calendar, nodes }
+        Self {
+            monitor: calendar.client(&nodes),
+            calendar,
+            nodes,
+        }
     }
 
     /// The hourly job "job" on a machine of its own.
     fn hourly(&self) -> Once {
-        self.calendar.client(&self.nodes).once_at("job", "TZ=UTC @hourly").expiry(Duration::from_secs(600))
+        self.calendar
+            .client(&self.nodes)
+            .once_at("job", "TZ=UTC @hourly")
+            .expiry(Duration::from_secs(600))
     }
 
     async fn at(&self, hour: f64) {
@@ -62,27 +70,40 @@ impl Site {
     async fn remove(&self, names: &[&str]) {
         for node in &self.nodes {
             for name in names.iter().map(|name| LockName::new(name).unwrap()) {
-                let Some(holder) = node.inspect(&name).await.unwrap().holder else { continue };
+                let Some(holder) = node.inspect(&name).await.unwrap().holder else {
+                    continue;
+                };
                 let token = Token::from_text(holder.token()).unwrap();
-                node.release(&name, &token, Succession::HandOver).await.unwrap();
+                node.release(&name, &token, Succession::HandOver)
+                    .await
+                    .unwrap();
             }
         }
     }
 }
 
 const RECORDS: &[&str] = &["job:done:at:0", "job:done:at:1"];
-const NOTES: &[&str] = &["job:redsync-started:done:at:0", "job:redsync-succeeded:done:at:0"];
+const NOTES: &[&str] = &[
+    "job:redsync-started:done:at:0",
+    "job:redsync-succeeded:done:at:0",
+];
 
 fn hour_of(time: Duration) -> i64 {
     (time.as_secs().cast_signed() - START.cast_signed()) / 3_600
 }
 
 async fn succeeds(job: &Once) {
-    assert_eq!(job.run(ready(Ok::<_, &str>(()))).await.unwrap(), Some(Ok(())));
+    assert_eq!(
+        job.run(ready(Ok::<_, &str>(()))).await.unwrap(),
+        Some(Ok(()))
+    );
 }
 
 async fn fails(job: &Once) {
-    assert_eq!(job.run(ready(Err::<(), _>("secret"))).await.unwrap(), Some(Err("secret")));
+    assert_eq!(
+        job.run(ready(Err::<(), _>("secret"))).await.unwrap(),
+        Some(Err("secret"))
+    );
 }
 
 /// Fails, succeeds, and checks what another client sees each time.
@@ -99,15 +120,24 @@ async fn assert_outcomes_show(job: Once, monitor: &Redsync) {
 
     succeeds(&job).await;
     let listed = monitor.jobs(&Search::everything()).await.unwrap();
-    let [job] = &listed[..] else { panic!("{listed:?}") };
+    let [job] = &listed[..] else {
+        panic!("{listed:?}")
+    };
     assert_eq!((job.name.as_str(), job.state(GRACE)), ("job", JobState::Ok));
-    assert_eq!(job.last_success.as_ref().unwrap().outcome, JobOutcome::Succeeded);
+    assert_eq!(
+        job.last_success.as_ref().unwrap().outcome,
+        JobOutcome::Succeeded
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outcomes_show_on_each_kind_of_store() {
     for stores in Stores::of_each_kind() {
-        assert_outcomes_show(stores.client().await.once_at("job", RARELY), &stores.client().await).await;
+        assert_outcomes_show(
+            stores.client().await.once_at("job", RARELY),
+            &stores.client().await,
+        )
+        .await;
     }
 }
 
@@ -160,7 +190,10 @@ async fn an_attempt_without_an_outcome_has_crashed_once_its_lock_is_gone() {
         drop(turn);
 
         let job = site.job().await;
-        assert_eq!((job.state(GRACE), job.due), (JobState::Failed, Duration::ZERO));
+        assert_eq!(
+            (job.state(GRACE), job.due),
+            (JobState::Failed, Duration::ZERO)
+        );
         assert_eq!(job.last_failure.unwrap().outcome, JobOutcome::Crashed);
         assert!(job.last_success.is_none());
     }
@@ -185,7 +218,12 @@ async fn of_two_attempts_for_one_time_the_later_decides_whatever_their_clocks_sa
     for options in [|job: Once| job, Once::at_most_once] {
         let site = Site::new();
         let machine = |ahead_millis| {
-            options(site.calendar.ahead_by(ahead_millis).client(&site.nodes).once_at("job", "TZ=UTC @hourly"))
+            options(
+                site.calendar
+                    .ahead_by(ahead_millis)
+                    .client(&site.nodes)
+                    .once_at("job", "TZ=UTC @hourly"),
+            )
         };
         site.at(0.5).await;
 
@@ -211,7 +249,10 @@ async fn a_long_run_shows_its_length_and_keeps_the_job_due() {
         site.at(hour).await;
 
         assert_eq!(site.summary().await, (state, 2, 1));
-        assert_eq!(site.job().await.running_for.unwrap().as_secs() as f64, (hour - 1.0) * HOUR);
+        assert_eq!(
+            site.job().await.running_for.unwrap().as_secs() as f64,
+            (hour - 1.0) * HOUR
+        );
     }
 }
 
@@ -249,7 +290,13 @@ async fn a_forgotten_job_stays_done_and_returns_at_its_next_start() {
 
     assert!(site.monitor.forget_job("job").await.unwrap());
 
-    assert!(site.monitor.jobs(&Search::everything()).await.unwrap().is_empty());
+    assert!(
+        site.monitor
+            .jobs(&Search::everything())
+            .await
+            .unwrap()
+            .is_empty()
+    );
     assert!(!site.monitor.forget_job("job").await.unwrap());
     assert!(site.hourly().is_done().await.unwrap());
     site.at(1.0).await;
@@ -278,7 +325,10 @@ async fn a_job_runs_once_on_nodes_that_refuse_or_ignore_its_notes() {
         succeeds(&job).await;
 
         assert_eq!(job.run(ready(Ok::<_, ()>(()))).await.unwrap(), None);
-        assert_eq!(site.job().await.last_success.unwrap().outcome, JobOutcome::Unknown);
+        assert_eq!(
+            site.job().await.last_success.unwrap().outcome,
+            JobOutcome::Unknown
+        );
     }
 }
 
@@ -291,12 +341,20 @@ async fn a_list_costs_the_same_requests_for_each_job_and_no_note_has_an_errors_t
     }
     assert!(redsync.drain(Duration::from_secs(10)).await);
     let server = &servers[0];
-    assert!(server.keys().iter().all(|key| !server.get(key).unwrap().contains("secret")));
+    assert!(
+        server
+            .keys()
+            .iter()
+            .all(|key| !server.get(key).unwrap().contains("secret"))
+    );
     let scripts = || server.command_count("evalsha");
 
     for (pattern, expected) in [("job-1?", 10), ("job-*", 100)] {
         let before = scripts();
-        let jobs = redsync.jobs(&Search::matching(pattern).unwrap()).await.unwrap();
+        let jobs = redsync
+            .jobs(&Search::matching(pattern).unwrap())
+            .await
+            .unwrap();
 
         assert_eq!(jobs.len(), expected);
         assert!((scripts() - before) as usize <= 7 * expected + 5);
@@ -316,7 +374,10 @@ async fn the_loop_goes_on_after_a_panic() {
     site.hourly().repeat(site.at(2.5), work).await.unwrap();
 
     assert_eq!(hours.take(), [1, 2]);
-    assert_eq!(site.job().await.last_failure.unwrap().reason.unwrap(), "it panicked");
+    assert_eq!(
+        site.job().await.last_failure.unwrap().reason.unwrap(),
+        "it panicked"
+    );
 }
 
 #[test]
@@ -333,10 +394,23 @@ fn the_blocking_loop_goes_on_after_a_panic_and_ends_at_a_shutdown() {
     let looping = std::thread::spawn(move || job.repeat(pending::<()>(), work));
 
     has_run.recv().unwrap();
-    assert_eq!(redsync.job("job").unwrap().unwrap().last_failure.unwrap().reason.unwrap(), "it panicked");
+    assert_eq!(
+        redsync
+            .job("job")
+            .unwrap()
+            .unwrap()
+            .last_failure
+            .unwrap()
+            .reason
+            .unwrap(),
+        "it panicked"
+    );
     redsync.shutdown();
 
-    assert_eq!(looping.join().unwrap().unwrap_err().kind(), ErrorKind::ShutDown);
+    assert_eq!(
+        looping.join().unwrap().unwrap_err().kind(),
+        ErrorKind::ShutDown
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -349,9 +423,15 @@ async fn a_sleeping_loop_ends_at_a_shutdown_and_its_plan_shows() {
         site.monitor.shutdown().await;
     };
 
-    let (ended, ()) = tokio::join!(job.repeat(pending::<()>(), |_| ready(Ok::<(), &str>(()))), shutdown);
+    let (ended, ()) = tokio::join!(
+        job.repeat(pending::<()>(), |_| ready(Ok::<(), &str>(()))),
+        shutdown
+    );
 
-    assert_eq!((ended.unwrap_err().kind(), site.calendar.seconds()), (ErrorKind::ShutDown, 0));
+    assert_eq!(
+        (ended.unwrap_err().kind(), site.calendar.seconds()),
+        (ErrorKind::ShutDown, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -373,8 +453,13 @@ async fn a_standby_takes_over_despite_the_clients_default_wait_but_not_despite_i
         let site = Site::new();
         let attempts = RefCell::new(0);
         let replica = async || {
-            let builder = Redsync::builder().clock(site.calendar.clone()).nodes(site.nodes.clone());
-            let client = builder.lock_options(LockOptions::new().wait(short)).build().unwrap();
+            let builder = Redsync::builder()
+                .clock(site.calendar.clone())
+                .nodes(site.nodes.clone());
+            let client = builder
+                .lock_options(LockOptions::new().wait(short))
+                .build()
+                .unwrap();
             let job = client.once_at("job", "TZ=UTC @hourly");
             let job = if has_own_wait { job.wait(short) } else { job };
             let work = async |_| {
@@ -398,7 +483,10 @@ async fn a_run_that_max_hold_ends_names_that_option() {
 
     job.run(pending::<Result<(), ()>>()).await.unwrap_err();
 
-    assert_contains(&site.job().await.last_failure.unwrap().reason.unwrap(), &["max_hold"]);
+    assert_contains(
+        &site.job().await.last_failure.unwrap().reason.unwrap(),
+        &["max_hold"],
+    );
 }
 
 /// A calendar whose wall clock a test can set ahead.
@@ -425,8 +513,15 @@ impl Clock for SettableClock {
 #[tokio::test(start_paused = true)]
 async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected() {
     let site = Site::new();
-    let clock = SettableClock { calendar: site.calendar.clone(), ahead_seconds: Arc::default() };
-    let client = Redsync::builder().clock(clock.clone()).nodes(site.nodes.clone()).build().unwrap();
+    let clock = SettableClock {
+        calendar: site.calendar.clone(),
+        ahead_seconds: Arc::default(),
+    };
+    let client = Redsync::builder()
+        .clock(clock.clone())
+        .nodes(site.nodes.clone())
+        .build()
+        .unwrap();
     let job = client.once_at("job", "TZ=UTC @hourly");
     let hours = RefCell::new(Vec::new());
     let work = async |time| {
@@ -437,7 +532,10 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
         site.at(1.5).await;
         clock.ahead_seconds.store(365 * 86_400, Ordering::Relaxed);
         let error = job.begin().await.unwrap_err().to_string();
-        assert!(error.starts_with("a clock keeps job \"job\" from running"), "{error}");
+        assert!(
+            error.starts_with("a clock keeps job \"job\" from running"),
+            "{error}"
+        );
 
         site.at(2.5).await;
         clock.ahead_seconds.store(0, Ordering::Relaxed);

@@ -14,7 +14,13 @@ const MINUTE: Duration = Duration::from_secs(60);
 async fn another_client_adopts_extends_and_releases_a_written_lease() {
     let servers = servers(3);
     let (here, there) = (connect(&servers).await, connect(&servers).await);
-    let lease = here.mutex("orders 42:é").expiry(MINUTE).lock().await.unwrap().into_lease();
+    let lease = here
+        .mutex("orders 42:é")
+        .expiry(MINUTE)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
     let written = lease.to_string();
 
     let read: Lease = written.parse().unwrap();
@@ -25,7 +31,13 @@ async fn another_client_adopts_extends_and_releases_a_written_lease() {
     assert!(guard.remaining() > Duration::from_secs(50));
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
-    assert!(here.mutex("orders 42:é").try_lock().await.unwrap().is_some());
+    assert!(
+        here.mutex("orders 42:é")
+            .try_lock()
+            .await
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,14 +60,23 @@ async fn a_lease_survives_json() {
 async fn json_without_a_valid_lease_is_refused_with_the_cause() {
     let error = serde_json::from_str::<Lease>("\"redsync:8000:name\"").unwrap_err();
 
-    assert_contains(&error.to_string(), &["invalid lease", "was the line cut off?"]);
+    assert_contains(
+        &error.to_string(),
+        &["invalid lease", "was the line cut off?"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn into_lease_does_not_release() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let lease = redsync.mutex("name").fail_fast(false).lock().await.unwrap().into_lease();
+    let lease = redsync
+        .mutex("name")
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
 
     assert!(redsync.drain(DEADLINE).await);
 
@@ -76,7 +97,10 @@ async fn a_lease_of_another_lock_is_refused() {
 
     for error in [adopted, released] {
         assert_eq!(error.kind(), ErrorKind::Invalid);
-        assert_contains(&error.to_string(), &["invalid lease: it is of lock \"name\", not \"another\""]);
+        assert_contains(
+            &error.to_string(),
+            &["invalid lease: it is of lock \"name\", not \"another\""],
+        );
     }
     assert!(guard.is_valid());
     guard.unlock().await.unwrap();
@@ -133,7 +157,13 @@ async fn a_lock_of_another_library_is_adopted_extended_and_released() {
     }
     let lease = Lease::from_parts("name", token, MINUTE).unwrap();
 
-    let guard = redsync.mutex("name").expiry(MINUTE).fail_fast(false).adopt(&lease).await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(MINUTE)
+        .fail_fast(false)
+        .adopt(&lease)
+        .await
+        .unwrap();
 
     assert_eq!(guard.token().as_str(), token);
     for server in &servers {
@@ -154,7 +184,10 @@ async fn a_prefix_of_the_holders_token_cannot_adopt_or_release() {
     let adopted = redsync.adopt(&lease).await.unwrap_err();
     let released = redsync.mutex("name").release(&lease).await.unwrap_err();
 
-    assert_eq!((adopted.kind(), released.kind()), (ErrorKind::Taken, ErrorKind::Taken));
+    assert_eq!(
+        (adopted.kind(), released.kind()),
+        (ErrorKind::Taken, ErrorKind::Taken)
+    );
     assert_eq!(server.get("name").as_deref(), Some("foobar"));
 }
 
@@ -162,9 +195,20 @@ async fn a_prefix_of_the_holders_token_cannot_adopt_or_release() {
 async fn release_needs_only_the_lease() {
     let servers = servers(3);
     let (here, there) = (connect(&servers).await, connect(&servers).await);
-    let lease = here.mutex("name").fail_fast(false).lock().await.unwrap().into_lease();
+    let lease = here
+        .mutex("name")
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
 
-    there.mutex("name").fail_fast(false).release(&lease).await.unwrap();
+    there
+        .mutex("name")
+        .fail_fast(false)
+        .release(&lease)
+        .await
+        .unwrap();
 
     assert_eq!(keys_on(&servers), []);
     let again = there.mutex("name").release(&lease).await.unwrap_err();
@@ -180,21 +224,34 @@ async fn an_adopted_guard_and_its_origin_are_one_lock() {
 
     adopted.unlock().await.unwrap();
 
-    assert_eq!(redsync.inspect("name").await.unwrap().state(), LockState::Free);
-    assert_eq!(origin.unlock().await.unwrap_err().kind(), ErrorKind::AlreadyExpired);
+    assert_eq!(
+        redsync.inspect("name").await.unwrap().state(),
+        LockState::Free
+    );
+    assert_eq!(
+        origin.unlock().await.unwrap_err().kind(),
+        ErrorKind::AlreadyExpired
+    );
 }
 
-/// Returns the lease of "name" as text. While it is written, an extension to 10 s is in flight; the proxy
-/// holds it back.
+/// Returns the lease of "name" as text. While it is written, an extension to 10 s is in flight; the
+/// proxy holds it back.
 async fn lease_text_during_extension(proxy: &Proxy) -> String {
     let redsync = over([proxy.url()]);
-    let guard = redsync.mutex("name").expiry(MINUTE / 2).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(MINUTE / 2)
+        .lock()
+        .await
+        .unwrap();
     // The server loads the script with this request.
     guard.extend().await.unwrap();
     proxy.hold();
     let extending = guard.extend_by(Duration::from_secs(10));
     // Until the request is in flight. The proxy reports nothing.
-    timeout(Duration::from_millis(50), extending).await.unwrap_err();
+    timeout(Duration::from_millis(50), extending)
+        .await
+        .unwrap_err();
     guard.into_lease().to_string()
 }
 
@@ -205,8 +262,12 @@ async fn a_written_lease_contains_a_pending_extension() {
 
     let written = lease_text_during_extension(&proxy).await;
 
-    let bound = written.strip_prefix("redsync:10000/").and_then(|rest| rest.split(':').next());
-    let bound: u64 = bound.and_then(|millis| millis.parse().ok()).unwrap_or_else(|| panic!("{written}"));
+    let bound = written
+        .strip_prefix("redsync:10000/")
+        .and_then(|rest| rest.split(':').next());
+    let bound: u64 = bound
+        .and_then(|millis| millis.parse().ok())
+        .unwrap_or_else(|| panic!("{written}"));
     assert!((9_000..=10_000).contains(&bound), "{written}");
 }
 
@@ -227,11 +288,19 @@ async fn an_adopted_guard_is_not_valid_for_longer_than_a_pending_extension_allow
     let proxy = Proxy::before(&server);
     let lease: Lease = lease_text_during_extension(&proxy).await.parse().unwrap();
 
-    let guard = connect_to(&server).await.mutex("name").expiry(MINUTE).adopt(&lease).await.unwrap();
+    let guard = connect_to(&server)
+        .await
+        .mutex("name")
+        .expiry(MINUTE)
+        .adopt(&lease)
+        .await
+        .unwrap();
 
     // The server now applies the former holder's extension.
     proxy.pass();
-    wait_until("the server applies the extension", DEADLINE, || server.pttl("name") < 10_000);
+    wait_until("the server applies the extension", DEADLINE, || {
+        server.pttl("name") < 10_000
+    });
     // Asks the server first: until the test reads `remaining`, the server's time can only decrease.
     let server_time = Duration::from_millis(server.pttl("name").unsigned_abs());
     assert!(guard.remaining() <= server_time, "{guard:?}");
@@ -240,7 +309,13 @@ async fn an_adopted_guard_is_not_valid_for_longer_than_a_pending_extension_allow
 #[tokio::test(flavor = "multi_thread")]
 async fn a_written_lease_without_a_pending_extension_names_none() {
     let server = RedisServer::start();
-    let guard = connect_to(&server).await.mutex("name").token_fn(|| "5f1c".to_owned()).lock().await.unwrap();
+    let guard = connect_to(&server)
+        .await
+        .mutex("name")
+        .token_fn(|| "5f1c".to_owned())
+        .lock()
+        .await
+        .unwrap();
     guard.extend().await.unwrap();
 
     let lease = guard.into_lease();

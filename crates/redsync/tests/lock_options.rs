@@ -32,26 +32,80 @@ async fn invalid_options_are_refused_before_any_request() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let invalid: [(Options, &str); 20] = [
-        (|m| m.expiry(Duration::ZERO), "invalid expiry: it is zero; the least is 1ms"),
-        (|m| m.expiry(Duration::from_micros(999)), "invalid expiry: 999µs is less than the 1ms"),
-        (|m| m.expiry(Duration::from_millis(2)), "invalid expiry: 2ms leaves no time to hold"),
-        (|m| m.expiry(Duration::from_millis((1 << 53) + 1)), "more than the longest expiry, 2^53 ms"),
-        (|m| m.expiry(Duration::MAX), "more than the longest expiry, 2^53 ms"),
-        (|m| m.drift_factor(1.0), "invalid drift_factor: 1 is not in [0, 1)"),
-        (|m| m.drift_factor(-0.1), "invalid drift_factor: -0.1 is not in [0, 1)"),
-        (|m| m.drift_factor(f64::NAN), "invalid drift_factor: NaN is not in [0, 1)"),
-        (|m| m.drift_factor(f64::INFINITY), "invalid drift_factor: inf is not in [0, 1)"),
-        (|m| m.timeout_factor(0.0), "invalid timeout_factor: 0 is not between 0 and 1"),
-        (|m| m.timeout_factor(1.0), "invalid timeout_factor: 1 is not between 0 and 1"),
-        (|m| m.timeout_factor(f64::NAN), "invalid timeout_factor: NaN is not between 0 and 1"),
-        (|m| m.wait(Wait::tries(0)), "invalid tries: it is zero; the least is 1"),
-        (|m| m.wait(Duration::ZERO), "invalid wait: it is zero; use try_lock"),
-        (|m| m.wait(Wait::tries(32).retry_delay(Duration::ZERO)), "invalid retry_delay: it is zero"),
-        (|m| m.wait(Wait::tries(32).retry_delay(Duration::from_secs(3601))), "is longer than an hour"),
+        (
+            |m| m.expiry(Duration::ZERO),
+            "invalid expiry: it is zero; the least is 1ms",
+        ),
+        (
+            |m| m.expiry(Duration::from_micros(999)),
+            "invalid expiry: 999µs is less than the 1ms",
+        ),
+        (
+            |m| m.expiry(Duration::from_millis(2)),
+            "invalid expiry: 2ms leaves no time to hold",
+        ),
+        (
+            |m| m.expiry(Duration::from_millis((1 << 53) + 1)),
+            "more than the longest expiry, 2^53 ms",
+        ),
+        (
+            |m| m.expiry(Duration::MAX),
+            "more than the longest expiry, 2^53 ms",
+        ),
+        (
+            |m| m.drift_factor(1.0),
+            "invalid drift_factor: 1 is not in [0, 1)",
+        ),
+        (
+            |m| m.drift_factor(-0.1),
+            "invalid drift_factor: -0.1 is not in [0, 1)",
+        ),
+        (
+            |m| m.drift_factor(f64::NAN),
+            "invalid drift_factor: NaN is not in [0, 1)",
+        ),
+        (
+            |m| m.drift_factor(f64::INFINITY),
+            "invalid drift_factor: inf is not in [0, 1)",
+        ),
+        (
+            |m| m.timeout_factor(0.0),
+            "invalid timeout_factor: 0 is not between 0 and 1",
+        ),
+        (
+            |m| m.timeout_factor(1.0),
+            "invalid timeout_factor: 1 is not between 0 and 1",
+        ),
+        (
+            |m| m.timeout_factor(f64::NAN),
+            "invalid timeout_factor: NaN is not between 0 and 1",
+        ),
+        (
+            |m| m.wait(Wait::tries(0)),
+            "invalid tries: it is zero; the least is 1",
+        ),
+        (
+            |m| m.wait(Duration::ZERO),
+            "invalid wait: it is zero; use try_lock",
+        ),
+        (
+            |m| m.wait(Wait::tries(32).retry_delay(Duration::ZERO)),
+            "invalid retry_delay: it is zero",
+        ),
+        (
+            |m| m.wait(Wait::tries(32).retry_delay(Duration::from_secs(3601))),
+            "is longer than an hour",
+        ),
         (|m| m.owner(""), "invalid owner: it is empty"),
-        (|m| m.owner("two words"), "invalid owner: \"two words\" holds blanks"),
+        (
+            |m| m.owner("two words"),
+            "invalid owner: \"two words\" holds blanks",
+        ),
         (|m| m.token_fn(String::new), "invalid token: it is empty"),
-        (|m| m.token_fn(|| "t".repeat(513)), "invalid token: it has 513 bytes"),
+        (
+            |m| m.token_fn(|| "t".repeat(513)),
+            "invalid token: it has 513 bytes",
+        ),
     ];
     for (options, reason) in invalid {
         let mutex = options(redsync.mutex("name"));
@@ -72,7 +126,10 @@ async fn an_invalid_name_is_refused_with_the_cause() {
     let redsync = connect_to(&server).await;
     for (name, reason) in [
         (String::new(), "invalid name: it is empty"),
-        ("n".repeat(1025), "invalid name: it has 1025 bytes; the most is 1024"),
+        (
+            "n".repeat(1025),
+            "invalid name: it has 1025 bytes; the most is 1024",
+        ),
     ] {
         let locked = redsync.mutex(&name).lock().await.unwrap_err();
         let inspected = redsync.inspect(&name).await.unwrap_err();
@@ -101,7 +158,12 @@ async fn a_lock_can_have_an_expiry_of_a_century() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
 
-    let guard = redsync.mutex("name").expiry(36_500 * DAY).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(36_500 * DAY)
+        .lock()
+        .await
+        .unwrap();
 
     assert!(guard.remaining() > 36_000 * DAY);
     guard.unlock().await.unwrap();
@@ -112,7 +174,12 @@ async fn options_can_be_reused() {
     let (_server, redsync) = blocked_server().await;
     let once = LockOptions::new().wait(Wait::tries(1)).owner("kept");
 
-    let error = redsync.mutex("name").with(once.clone()).lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .with(once.clone())
+        .lock()
+        .await
+        .unwrap_err();
     let guard = redsync.mutex("another").with(once).lock().await.unwrap();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
@@ -126,7 +193,9 @@ async fn a_caller_with_three_tries_sends_three_requests() {
     redsync.mutex("name").try_lock().await.unwrap();
     let before = server.command_count("set");
 
-    let mutex = redsync.mutex("name").wait(Wait::tries(3).retry_delay(Duration::from_millis(1)));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::tries(3).retry_delay(Duration::from_millis(1)));
     mutex.lock().await.unwrap_err();
 
     assert_eq!(server.command_count("set") - before, 3);
@@ -136,9 +205,13 @@ async fn a_caller_with_three_tries_sends_three_requests() {
 async fn a_polling_caller_retries_until_the_lock_is_free() {
     let (server, redsync) = blocked_server().await;
     let before = server.command_count("set");
-    let mutex = redsync.mutex("name").wait(Wait::up_to(MINUTE).retry_delay(Duration::from_millis(5)));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::up_to(MINUTE).retry_delay(Duration::from_millis(5)));
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    wait_until("the caller has tried twice", DEADLINE, || server.command_count("set") - before >= 2);
+    wait_until("the caller has tried twice", DEADLINE, || {
+        server.command_count("set") - before >= 2
+    });
 
     server.flushall();
 
@@ -150,10 +223,12 @@ async fn the_delay_function_receives_the_number_of_tries() {
     let (_server, redsync) = blocked_server().await;
     let seen = Arc::new(StdMutex::new(Vec::new()));
     let recording = Arc::clone(&seen);
-    let mutex = redsync.mutex("name").wait(Wait::tries(5).retry_delay_fn(move |tries| {
-        recording.lock().unwrap().push(tries);
-        Duration::from_millis(1)
-    }));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::tries(5).retry_delay_fn(move |tries| {
+            recording.lock().unwrap().push(tries);
+            Duration::from_millis(1)
+        }));
 
     mutex.lock().await.unwrap_err();
 
@@ -165,11 +240,16 @@ async fn a_polling_caller_pauses_between_tries() {
     let (_server, redsync) = blocked_server().await;
     let delay = Duration::from_millis(150);
 
-    let mutex = redsync.mutex("name").wait(Wait::tries(3).retry_delay(delay));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::tries(3).retry_delay(delay));
     let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     locked.unwrap_err();
-    assert!(took.real >= 2 * delay && took.net < 2 * delay + SLACK, "{took:?}");
+    assert!(
+        took.real >= 2 * delay && took.net < 2 * delay + SLACK,
+        "{took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +303,9 @@ async fn a_long_delay_does_not_prolong_the_wait() {
     let (_server, redsync) = blocked_server().await;
     let most = Duration::from_millis(300);
 
-    let mutex = redsync.mutex("name").wait(Wait::up_to(most).retry_delay(MINUTE));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::up_to(most).retry_delay(MINUTE));
     let (took, locked) = timed_both_ways(mutex.lock()).await;
 
     assert_eq!(locked.unwrap_err().kind(), ErrorKind::Taken);
@@ -274,7 +356,11 @@ async fn a_wait_without_a_limit_ends_after_an_expiry_without_a_quorum() {
     server.kill();
     let expiry = Duration::from_millis(500);
 
-    let [_, polling] = both_ways(&redsync.mutex("name").expiry(expiry), Wait::forever(), PAUSE);
+    let [_, polling] = both_ways(
+        &redsync.mutex("name").expiry(expiry),
+        Wait::forever(),
+        PAUSE,
+    );
     for mutex in [redsync.mutex("name").expiry(expiry), polling] {
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 
@@ -287,11 +373,19 @@ async fn a_wait_without_a_limit_ends_after_an_expiry_without_a_quorum() {
 async fn a_cancelled_wait_returns_cancelled_and_leaves_only_the_holders_key() {
     let (server, redsync) = blocked_server().await;
     for mutex in both_ways(&redsync.mutex("name"), Wait::forever(), PAUSE) {
-        let error = mutex.lock_unless(tokio::time::sleep(Duration::from_millis(100))).await.unwrap_err();
+        let error = mutex
+            .lock_unless(tokio::time::sleep(Duration::from_millis(100)))
+            .await
+            .unwrap_err();
 
-        assert!(matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name"), "{error:?}");
+        assert!(
+            matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name"),
+            "{error:?}"
+        );
         assert_eq!(error.to_string(), "waiting for lock \"name\" was cancelled");
-        wait_until("only the holder's key is left", DEADLINE, || server.keys() == ["name"]);
+        wait_until("only the holder's key is left", DEADLINE, || {
+            server.keys() == ["name"]
+        });
         assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
     }
     server.flushall();
@@ -303,7 +397,11 @@ async fn an_attempt_cancelled_at_once_leaves_no_key() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
 
-    let error = redsync.mutex("name").lock_unless(ready(())).await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .lock_unless(ready(()))
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Cancelled);
     // Requests in flight arrive during this pause.
@@ -332,9 +430,18 @@ async fn a_refusal_does_not_quote_the_data_under_the_name() {
     ] {
         servers[0].set("name", value, ttl);
 
-        let error = redsync.mutex("name").wait(Wait::tries(1)).lock().await.unwrap_err().to_string();
+        let error = redsync
+            .mutex("name")
+            .wait(Wait::tries(1))
+            .lock()
+            .await
+            .unwrap_err()
+            .to_string();
 
-        assert!(error.contains("seems to be no lock") && !error.contains("secret"), "{error}");
+        assert!(
+            error.contains("seems to be no lock") && !error.contains("secret"),
+            "{error}"
+        );
     }
 }
 
@@ -344,7 +451,11 @@ async fn errors_of_shuffled_nodes_keep_their_names() {
     let redsync = connect(&servers).await;
     servers[0].set("name", "first", Some(60_000));
     servers[2].set("name", "third", Some(60_000));
-    let mutex = redsync.mutex("name").shuffle_nodes(true).fail_fast(false).wait(Wait::tries(1));
+    let mutex = redsync
+        .mutex("name")
+        .shuffle_nodes(true)
+        .fail_fast(false)
+        .wait(Wait::tries(1));
     for _ in 0..20 {
         let error = mutex.lock().await.unwrap_err().to_string();
 
@@ -370,26 +481,78 @@ async fn a_shuffled_lock_asks_all_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn each_kind_of_lock_starts_with_the_options_of_the_builder() {
-    let (minute, options) = (Duration::from_secs(60), redsync::LockOptions::new().payload("shared"));
-    let builder = redsync::Redsync::builder().urls("memory:").expiry(minute).lock_options(options);
+    let (minute, options) = (
+        Duration::from_secs(60),
+        redsync::LockOptions::new().payload("shared"),
+    );
+    let builder = redsync::Redsync::builder()
+        .urls("memory:")
+        .expiry(minute)
+        .lock_options(options);
     let redsync = builder.build().unwrap();
     let has_defaults = |guard: &redsync::Guard| {
         guard.lease().expiry() == minute && guard.token().as_str().contains("shared")
     };
 
     assert!(has_defaults(&redsync.mutex("a").lock().await.unwrap()));
-    assert!(has_defaults(&redsync.rw_mutex("b").read().lock().await.unwrap()));
-    assert!(redsync.lock_all(["c", "d"]).lock().await.unwrap().iter().all(has_defaults));
-    assert!(redsync.semaphore("e", 2).acquire().await.unwrap().guards().iter().all(has_defaults));
-    assert!(has_defaults(redsync.once("f", minute).begin().await.unwrap().unwrap().guard()));
-    assert_eq!(redsync.election("g").campaign().await.unwrap().guard().lease().expiry(), minute);
-    let own = redsync.once("h", minute).expiry(2 * minute).begin().await.unwrap().unwrap();
+    assert!(has_defaults(
+        &redsync.rw_mutex("b").read().lock().await.unwrap()
+    ));
+    assert!(
+        redsync
+            .lock_all(["c", "d"])
+            .lock()
+            .await
+            .unwrap()
+            .iter()
+            .all(has_defaults)
+    );
+    assert!(
+        redsync
+            .semaphore("e", 2)
+            .acquire()
+            .await
+            .unwrap()
+            .guards()
+            .iter()
+            .all(has_defaults)
+    );
+    assert!(has_defaults(
+        redsync
+            .once("f", minute)
+            .begin()
+            .await
+            .unwrap()
+            .unwrap()
+            .guard()
+    ));
+    assert_eq!(
+        redsync
+            .election("g")
+            .campaign()
+            .await
+            .unwrap()
+            .guard()
+            .lease()
+            .expiry(),
+        minute
+    );
+    let own = redsync
+        .once("h", minute)
+        .expiry(2 * minute)
+        .begin()
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(own.guard().lease().expiry(), 2 * minute);
 }
 
 #[test]
 fn the_builder_refuses_a_wrong_default() {
-    let built = redsync::Redsync::builder().urls("memory:").expiry(Duration::ZERO).build();
+    let built = redsync::Redsync::builder()
+        .urls("memory:")
+        .expiry(Duration::ZERO)
+        .build();
 
     assert!(built.unwrap_err().to_string().starts_with("invalid expiry"));
 }

@@ -21,15 +21,25 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Long enough to take a lock on a busy machine, and short enough to wait for its end.
 const SHORT: Duration = Duration::from_millis(300);
 
-/// Holds ten locks while the `hung` servers are paused, so that renewals are in every phase at the end.
+/// Holds ten locks while the `hung` servers are paused, so that renewals are in every phase at the
+/// end.
 async fn assert_losses_on_time(servers: &[RedisServer], hung: &[RedisServer], expiry: Duration) {
     let redsync = connect(servers).await;
     let mut guards = Vec::new();
     for number in 0..10 {
-        guards.push(redsync.mutex(number.to_string()).expiry(expiry).lock().await.unwrap());
+        guards.push(
+            redsync
+                .mutex(number.to_string())
+                .expiry(expiry)
+                .lock()
+                .await
+                .unwrap(),
+        );
     }
     hung.iter().for_each(RedisServer::pause);
-    let waiting = guards.into_iter().map(|guard| tokio::spawn(async move { lost_on_time(&guard).await }));
+    let waiting = guards
+        .into_iter()
+        .map(|guard| tokio::spawn(async move { lost_on_time(&guard).await }));
     for waiting in waiting.collect::<Vec<_>>() {
         assert!(!waiting.await.unwrap().was_released());
     }
@@ -70,7 +80,11 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
     let redsync = connect(&servers).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
     let mutex = |number: usize| {
-        redsync.mutex(number.to_string()).drift_factor(0.0).expiry(5 * SHORT).timeout_factor(0.5)
+        redsync
+            .mutex(number.to_string())
+            .drift_factor(0.0)
+            .expiry(5 * SHORT)
+            .timeout_factor(0.5)
     };
     let mut guards = Vec::new();
     for number in 0..40 {
@@ -82,19 +96,31 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
     let mut compared = BTreeSet::new();
 
     while compared.len() < 3 * guards.len() {
-        assert!(began.elapsed() < 3 * DEADLINE, "only {} renewals were compared", compared.len());
+        assert!(
+            began.elapsed() < 3 * DEADLINE,
+            "only {} renewals were compared",
+            compared.len()
+        );
         for guard in &guards {
             let before = guard.valid_until();
-            let mut server_times: Vec<i64> = servers.iter().map(|s| s.pttl(guard.name().as_str())).collect();
+            let mut server_times: Vec<i64> = servers
+                .iter()
+                .map(|s| s.pttl(guard.name().as_str()))
+                .collect();
             server_times.sort_unstable();
-            // Asks the servers first: until the test reads `remaining`, their time can only decrease.
+            // Asks the servers first: until the test reads `remaining`, their time can only
+            // decrease.
             let (guard_time, after) = (guard.remaining(), guard.valid_until());
             // A renewal in between may give the guard more time than the servers reported.
             if after != before {
                 continue;
             }
-            let majority_time = Duration::from_millis(u64::try_from(server_times[1]).unwrap_or_default());
-            assert!(guard_time <= majority_time, "{guard_time:?} of {majority_time:?}, {server_times:?}");
+            let majority_time =
+                Duration::from_millis(u64::try_from(server_times[1]).unwrap_or_default());
+            assert!(
+                guard_time <= majority_time,
+                "{guard_time:?} of {majority_time:?}, {server_times:?}"
+            );
             if !guard_time.is_zero() && !first_ends.contains(&after) {
                 compared.insert((guard.name().to_string(), after));
             }
@@ -108,34 +134,57 @@ async fn a_guard_is_lost_at_the_next_renewal_after_a_majority_lost_its_keys() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // Waits for all answers, so that no key arrives later.
-    let guard = redsync.mutex("name").expiry(3 * SECOND).fail_fast(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(3 * SECOND)
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap();
     let end = guard.valid_until();
     servers[..2].iter().for_each(RedisServer::flushall);
 
-    let lost = timeout(DEADLINE, guard.lost()).await.expect("the loss is reported");
+    let lost = timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the loss is reported");
 
     assert!(!lost.was_released());
     let early = end.saturating_since(SystemClock.now());
-    assert!(early > SECOND, "reported {early:?} before the end; the next renewal is after a third of 3 s");
+    assert!(
+        early > SECOND,
+        "reported {early:?} before the end; the next renewal is after a third of 3 s"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guard_is_lost_at_the_next_renewal_after_another_client_took_the_lock() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").expiry(3 * SECOND).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(3 * SECOND)
+        .lock()
+        .await
+        .unwrap();
     let end = guard.valid_until();
-    servers[..2].iter().for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
+    servers[..2]
+        .iter()
+        .for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
 
-    let lost = timeout(DEADLINE, guard.lost()).await.expect("the loss is reported");
+    let lost = timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the loss is reported");
 
     assert!(!lost.was_released());
     let early = end.saturating_since(SystemClock.now());
-    assert!(early > SECOND, "reported {early:?} before the end; the next renewal is after a third of 3 s");
+    assert!(
+        early > SECOND,
+        "reported {early:?} before the end; the next renewal is after a third of 3 s"
+    );
 }
 
-/// Returns the texts of the signal and of `on_lost` after another client took the lock on two servers. The
-/// third server hangs, so the renewal continues after the verdict is certain.
+/// Returns the texts of the signal and of `on_lost` after another client took the lock on two
+/// servers. The third server hangs, so the renewal continues after the verdict is certain.
 async fn texts_after_a_take_over() -> [String; 2] {
     let servers = servers(3);
     let redsync = connect(&servers).await;
@@ -144,11 +193,17 @@ async fn texts_after_a_take_over() -> [String; 2] {
     let mutex = redsync.mutex("name").expiry(2 * SECOND).fail_fast(false);
     let mutex = mutex.on_lost(move |lost| *hook.lock().unwrap() = Some(lost.to_string()));
     let guard = mutex.lock().await.unwrap();
-    servers[..2].iter().for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
+    servers[..2]
+        .iter()
+        .for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
     servers[2].pause();
 
-    let lost = timeout(DEADLINE, guard.lost()).await.expect("the loss is reported");
-    wait_until("on_lost is called", DEADLINE, || called.lock().unwrap().is_some());
+    let lost = timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the loss is reported");
+    wait_until("on_lost is called", DEADLINE, || {
+        called.lock().unwrap().is_some()
+    });
 
     [lost.to_string(), called.lock().unwrap().clone().unwrap()]
 }
@@ -188,7 +243,10 @@ async fn each_of_300_concurrent_losses_has_its_cause() {
     });
 
     let reported = reported.lock().unwrap();
-    let without = reported.iter().filter(|reported| reported.contains("its time ran out")).count();
+    let without = reported
+        .iter()
+        .filter(|reported| reported.contains("its time ran out"))
+        .count();
     assert_eq!(without, 0, "losses without a cause, of {}", guards.len());
 }
 
@@ -227,7 +285,11 @@ async fn on_lost_is_called_once_when_the_time_runs_out() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let called = Called::default();
-    let mutex = redsync.mutex("orders:42").expiry(SHORT).renew(false).on_lost(called.hook());
+    let mutex = redsync
+        .mutex("orders:42")
+        .expiry(SHORT)
+        .renew(false)
+        .on_lost(called.hook());
     let guard = mutex.lock().await.unwrap();
 
     called.wait();
@@ -241,8 +303,16 @@ async fn on_lost_is_called_once_when_another_client_took_the_lock() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let called = Called::default();
-    let guard = redsync.mutex("orders:42").expiry(SECOND).on_lost(called.hook()).lock().await.unwrap();
-    servers.iter().for_each(|server| server.set("orders:42", "other", Some(60_000)));
+    let guard = redsync
+        .mutex("orders:42")
+        .expiry(SECOND)
+        .on_lost(called.hook())
+        .lock()
+        .await
+        .unwrap();
+    servers
+        .iter()
+        .for_each(|server| server.set("orders:42", "other", Some(60_000)));
 
     called.wait();
     end_after_loss(&redsync, guard).await;
@@ -255,7 +325,11 @@ async fn on_lost_is_not_called_for_a_released_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let called = Called::default();
-    let mutex = redsync.mutex("name").expiry(3 * SHORT).timeout_factor(0.5).on_lost(called.hook());
+    let mutex = redsync
+        .mutex("name")
+        .expiry(3 * SHORT)
+        .timeout_factor(0.5)
+        .on_lost(called.hook());
 
     mutex.lock().await.unwrap().unlock().await.unwrap();
     drop(mutex.lock().await.unwrap());
@@ -278,8 +352,19 @@ async fn a_panic_in_on_lost_affects_no_other_guard() {
 
     let mutex = |name: &str| redsync.mutex(name).expiry(SHORT).timeout_factor(0.5);
     let renewing = mutex("renewing").expiry(RENEWED).lock().await.unwrap();
-    let first = mutex("first").renew(false).on_lost(panicking).lock().await.unwrap();
-    let second = mutex("second").expiry(2 * SHORT).renew(false).on_lost(called.hook()).lock().await.unwrap();
+    let first = mutex("first")
+        .renew(false)
+        .on_lost(panicking)
+        .lock()
+        .await
+        .unwrap();
+    let second = mutex("second")
+        .expiry(2 * SHORT)
+        .renew(false)
+        .on_lost(called.hook())
+        .lock()
+        .await
+        .unwrap();
 
     first.lost().await;
     second.lost().await;
@@ -301,7 +386,13 @@ impl Drop for Dropped {
 async fn run_drops_the_work_before_it_returns_the_loss() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(SHORT)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let dropped = Arc::new(AtomicBool::new(false));
     let work = Dropped(Arc::clone(&dropped));
 
@@ -309,7 +400,10 @@ async fn run_drops_the_work_before_it_returns_the_loss() {
         let _work = work;
         pending::<()>().await;
     });
-    let lost = timeout(DEADLINE, run).await.expect("the call ends").unwrap_err();
+    let lost = timeout(DEADLINE, run)
+        .await
+        .expect("the call ends")
+        .unwrap_err();
 
     assert!(dropped.load(Ordering::SeqCst));
     assert!(!lost.was_released());
@@ -331,7 +425,13 @@ async fn run_returns_the_output_of_finished_work() {
 async fn run_fails_if_the_work_finishes_after_the_loss() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(SHORT)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
 
     // `run` cannot interrupt this work, because it has no await point.
     let run = guard.run(async { thread::sleep(2 * SHORT) }).await;
@@ -343,11 +443,20 @@ async fn run_fails_if_the_work_finishes_after_the_loss() {
 async fn run_does_not_poll_work_under_a_lost_guard() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(SHORT)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     guard.lost().await;
     let begun = AtomicBool::new(false);
 
-    guard.run(async { begun.store(true, Ordering::SeqCst) }).await.unwrap_err();
+    guard
+        .run(async { begun.store(true, Ordering::SeqCst) })
+        .await
+        .unwrap_err();
 
     assert!(!begun.load(Ordering::SeqCst));
 }
@@ -356,15 +465,26 @@ async fn run_does_not_poll_work_under_a_lost_guard() {
 async fn all_clones_of_a_signal_complete() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(SHORT)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let signal = guard.lost();
     let waiting: Vec<_> = (0..20).map(|_| tokio::spawn(signal.clone())).collect();
 
     for waiting in waiting {
-        timeout(DEADLINE, waiting).await.expect("the signal completes").unwrap();
+        timeout(DEADLINE, waiting)
+            .await
+            .expect("the signal completes")
+            .unwrap();
     }
 
-    timeout(DEADLINE, signal.clone()).await.expect("a new clone of the signal completes");
+    timeout(DEADLINE, signal.clone())
+        .await
+        .expect("a new clone of the signal completes");
 }
 
 /// Returns the output of the signal when `ends` ends the guard.
@@ -385,7 +505,10 @@ async fn signal_when(ends: impl AsyncFnOnce(Guard)) -> Lost {
 
     ends(guard).await;
 
-    timeout(DEADLINE, reported).await.expect("the signal completes").unwrap()
+    timeout(DEADLINE, reported)
+        .await
+        .expect("the signal completes")
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -425,15 +548,29 @@ async fn a_signal_that_is_not_awaited_does_not_keep_the_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn extending_and_unlocking_a_lost_guard_fail_at_once_while_all_servers_hang() {
     let servers = servers(3);
-    let guard = connect(&servers).await.mutex("name").expiry(RENEWED).lock().await.unwrap();
+    let guard = connect(&servers)
+        .await
+        .mutex("name")
+        .expiry(RENEWED)
+        .lock()
+        .await
+        .unwrap();
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
+    timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the guard is lost");
     let mut context = Context::from_waker(Waker::noop());
 
     let extended = pin!(guard.extend()).poll(&mut context);
-    assert!(matches!(extended, Poll::Ready(Err(Error::Lost(_)))), "{extended:?}");
+    assert!(
+        matches!(extended, Poll::Ready(Err(Error::Lost(_)))),
+        "{extended:?}"
+    );
     let unlocked = pin!(guard.unlock()).poll(&mut context);
-    assert!(matches!(&unlocked, Poll::Ready(Err(Error::Lost(lost))) if !lost.was_released()), "{unlocked:?}");
+    assert!(
+        matches!(&unlocked, Poll::Ready(Err(Error::Lost(lost))) if !lost.was_released()),
+        "{unlocked:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -441,10 +578,18 @@ async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // The healthy server has 300 ms to answer. If it is late, the cause names it, too.
-    let guard = redsync.mutex("name").expiry(5 * SHORT).timeout_factor(0.2).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(5 * SHORT)
+        .timeout_factor(0.2)
+        .lock()
+        .await
+        .unwrap();
     servers[1..].iter().for_each(RedisServer::pause);
 
-    let lost = timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
+    let lost = timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the guard is lost");
 
     let cause = lost.cause().expect("renewals failed");
     assert_eq!(cause.kind(), ErrorKind::NoQuorum);
@@ -457,7 +602,13 @@ async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
 async fn a_loss_without_a_renewal_has_no_cause() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(SHORT).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(SHORT)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
 
     let lost = guard.lost().await;
 
@@ -473,7 +624,9 @@ async fn the_client_releases_the_keys_of_a_lost_lock_after_the_servers_resume() 
     let mutex = redsync.mutex("name").expiry(40 * SECOND).drift_factor(0.97);
     let guard = mutex.lock().await.unwrap();
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
+    timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the guard is lost");
     drop(guard);
 
     servers.iter().for_each(RedisServer::resume);
@@ -488,13 +641,18 @@ async fn a_lost_lock_stays_lost_after_the_servers_resume() {
     let mutex = redsync.mutex("name").expiry(40 * SECOND).drift_factor(0.97);
     let guard = mutex.lock().await.unwrap();
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost()).await.expect("the guard is lost");
+    timeout(DEADLINE, guard.lost())
+        .await
+        .expect("the guard is lost");
 
     servers.iter().for_each(RedisServer::resume);
     // The servers answer a renewal that was in flight.
     tokio::time::sleep(SECOND / 2).await;
 
     assert!(!guard.is_valid());
-    assert_eq!(guard.run(ready(())).await.unwrap_err().name().as_str(), "name");
+    assert_eq!(
+        guard.run(ready(())).await.unwrap_err().name().as_str(),
+        "name"
+    );
     assert!(guard.valid_until() <= SystemClock.now() || guard.valid_until() == Instant::default());
 }

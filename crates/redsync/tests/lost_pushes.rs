@@ -1,10 +1,12 @@
-//! A node pushes a grant once. These tests lose the push with its connection, with its server or in the
-//! network.
+//! A node pushes a grant once. These tests lose the push with its connection, with its server or in
+//! the network.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, connect, connect_to, median, over, timed, wait_until_empty,
+};
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
@@ -18,7 +20,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// What a busy machine may add.
 const MARGIN: Duration = Duration::from_millis(250);
 
-/// A wait with a limit outlasts an outage, also one that a busy machine makes longer than the expiry.
+/// A wait with a limit outlasts an outage, also one that a busy machine makes longer than the
+/// expiry.
 const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
 
 /// Servers with a proxy before each. The waiter connects through the proxies, the holder directly.
@@ -36,12 +39,24 @@ impl Routes {
         let waiter = over(proxies.iter().map(Proxy::url));
         waiter.check_nodes().await.unwrap();
         let holder = connect(&servers).await;
-        Self { servers, proxies, waiter, holder }
+        Self {
+            servers,
+            proxies,
+            waiter,
+            holder,
+        }
     }
 
     /// Takes the lock on every node.
     async fn hold(&self, name: &str) -> Guard {
-        self.holder.mutex(name).expiry(EXPIRY).timeout_factor(0.25).fail_fast(false).lock().await.unwrap()
+        self.holder
+            .mutex(name)
+            .expiry(EXPIRY)
+            .timeout_factor(0.25)
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap()
     }
 
     /// Starts a waiter and returns once it is in the queue of every node.
@@ -54,12 +69,15 @@ impl Routes {
 
     fn until_in_queue(&self, name: &str, waiters: usize) {
         wait_until("every waiter is in the queue", DEADLINE, || {
-            self.servers.iter().all(|server| server.waiting(name) == waiters)
+            self.servers
+                .iter()
+                .all(|server| server.waiting(name) == waiters)
         });
     }
 }
 
-/// Cuts all connections right before or after the release. Returns the time until the waiter has the lock.
+/// Cuts all connections right before or after the release. Returns the time until the waiter has
+/// the lock.
 async fn hand_over_times(nodes: usize, is_before: bool) -> Vec<Duration> {
     const ROUNDS: usize = 15;
     let routes = Routes::open(nodes).await;
@@ -77,7 +95,11 @@ async fn hand_over_times(nodes: usize, is_before: bool) -> Vec<Duration> {
         if !is_before {
             cut();
         }
-        let guard = timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap();
+        let guard = timeout(DEADLINE, wait)
+            .await
+            .expect("the waiter gets the lock")
+            .unwrap()
+            .unwrap();
         delays.push(released.net());
         assert!(guard.is_valid());
         // Dropped, not unlocked: after a cut, `unlock` may fail.
@@ -93,9 +115,17 @@ async fn a_connection_cut_around_the_release_delays_the_waiter_by_one_renewal_in
             let delays = hand_over_times(nodes, is_before).await;
             let (worst, median) = (*delays.iter().max().unwrap(), median(delays));
             let when = if is_before { "before" } else { "after" };
-            println!("{nodes} nodes, cut right {when} the release: median {median:?}, worst {worst:?}");
-            assert!(worst <= RENEWAL_INTERVAL + MARGIN, "{nodes} nodes, {when}: {worst:?}");
-            assert!(median <= Duration::from_millis(150), "{nodes} nodes, {when}: {median:?}");
+            println!(
+                "{nodes} nodes, cut right {when} the release: median {median:?}, worst {worst:?}"
+            );
+            assert!(
+                worst <= RENEWAL_INTERVAL + MARGIN,
+                "{nodes} nodes, {when}: {worst:?}"
+            );
+            assert!(
+                median <= Duration::from_millis(150),
+                "{nodes} nodes, {when}: {median:?}"
+            );
         }
     }
 }
@@ -112,7 +142,10 @@ fn assert_apart(holds: &[Hold]) {
     let mut holds = holds.to_vec();
     holds.sort_by_key(|hold| hold.from);
     for pair in holds.windows(2) {
-        assert!(pair[0].to <= pair[1].from, "two tasks hold the lock: {pair:?}");
+        assert!(
+            pair[0].to <= pair[1].from,
+            "two tasks hold the lock: {pair:?}"
+        );
     }
 }
 
@@ -126,10 +159,16 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
             clients.push(connect(&servers).await);
         }
         let holder = connect(&servers).await;
-        // Without the restart guard, a restart frees the lock of this holder. The test does not check its
-        // period.
-        let _lease =
-            holder.mutex("name").expiry(20 * EXPIRY).fail_fast(false).lock().await.unwrap().into_lease();
+        // Without the restart guard, a restart frees the lock of this holder. The test does not
+        // check its period.
+        let _lease = holder
+            .mutex("name")
+            .expiry(20 * EXPIRY)
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap()
+            .into_lease();
         let holds = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
         for number in 0..CALLERS {
@@ -147,7 +186,9 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
             }));
         }
         wait_until("every waiter is in the queue", DEADLINE, || {
-            servers.iter().all(|server| server.waiting("name") == CALLERS)
+            servers
+                .iter()
+                .all(|server| server.waiting("name") == CALLERS)
         });
         // In random order.
         let mut order: Vec<&RedisServer> = servers.iter().collect();
@@ -155,8 +196,10 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
         order.iter().for_each(|server| server.restart());
         let (took, ()) = timed(async {
             for wait in waits {
-                let unlocked =
-                    timeout(2 * DEADLINE, wait).await.expect("every waiter gets the lock").unwrap();
+                let unlocked = timeout(2 * DEADLINE, wait)
+                    .await
+                    .expect("every waiter gets the lock")
+                    .unwrap();
                 // A holder loses its lease if its node restarts. This can happen to one of them.
                 if let Err(error) = unlocked {
                     println!("{nodes} nodes: {error}");
@@ -179,8 +222,8 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         let wait = routes.wait("name", PATIENTLY);
         let began = SystemClock.now();
         routes.proxies.iter().for_each(Proxy::black_hole);
-        // The release falls into the outage. The outage ends early enough for the client to reconnect before
-        // the expiry.
+        // The release falls into the outage. The outage ends early enough for the client to
+        // reconnect before the expiry.
         tokio::time::sleep(Duration::from_millis(300)).await;
         guard.unlock().await.unwrap();
         tokio::time::sleep(Duration::from_millis(400)).await;
@@ -190,9 +233,13 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         let (took, guard) = timed(timeout(DEADLINE, wait)).await;
         println!("{nodes} nodes: the waiter had the lock {took:?} after an outage of {outage:?}");
         let guard = guard.expect("the waiter gets the lock").unwrap();
-        let guard = guard.unwrap_or_else(|error| panic!("{took:?} after an outage of {outage:?}: {error}"));
+        let guard =
+            guard.unwrap_or_else(|error| panic!("{took:?} after an outage of {outage:?}: {error}"));
         assert!(guard.is_valid());
-        assert!(took <= EXPIRY + MARGIN, "{nodes} nodes: the waiter had the lock {took:?} after the outage");
+        assert!(
+            took <= EXPIRY + MARGIN,
+            "{nodes} nodes: the waiter had the lock {took:?} after the outage"
+        );
         drop(guard);
         wait_until_empty(&routes.servers, DEADLINE);
     }
@@ -206,16 +253,27 @@ async fn an_unreachable_waiter_blocks_others_for_one_expiry_at_most() {
         let wait = routes.wait("name", PATIENTLY);
         // The clocks that tickets come from agree to within milliseconds.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let mutex = routes.holder.mutex("name").expiry(EXPIRY).timeout_factor(0.25);
+        let mutex = routes
+            .holder
+            .mutex("name")
+            .expiry(EXPIRY)
+            .timeout_factor(0.25);
         let other = tokio::spawn(async move { mutex.lock().await });
         routes.until_in_queue("name", 2);
         routes.proxies.iter().for_each(Proxy::black_hole);
         let released = Stopwatch::start();
         guard.unlock().await.unwrap();
-        let guard = timeout(DEADLINE, other).await.expect("the waiter gets the lock").unwrap().unwrap();
+        let guard = timeout(DEADLINE, other)
+            .await
+            .expect("the waiter gets the lock")
+            .unwrap()
+            .unwrap();
         let took = released.net();
         println!("{nodes} nodes: the second waiter had the lock after {took:?}");
-        assert!(took <= EXPIRY + MARGIN, "{nodes} nodes: the second waiter had the lock after {took:?}");
+        assert!(
+            took <= EXPIRY + MARGIN,
+            "{nodes} nodes: the second waiter had the lock after {took:?}"
+        );
         routes.proxies.iter().for_each(Proxy::pass);
         guard.unlock().await.unwrap();
         wait.abort();
@@ -230,7 +288,8 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
         for (what, fault) in faults {
             let routes = Routes::open(nodes).await;
             let _guard = routes.hold("name").await;
-            // The outage counts from when the first failed request was sent, which may be before the fault.
+            // The outage counts from when the first failed request was sent, which may be before
+            // the fault.
             let (stalls, began) = (Stopwatch::start(), std::time::Instant::now());
             let wait = routes.wait("name", Wait::forever());
             routes.proxies[nodes - cut..].iter().for_each(fault);
@@ -247,7 +306,10 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             );
             assert_eq!(error.nodes().len(), nodes, "{case}: {error}");
             let addresses: Vec<String> = routes.proxies.iter().map(Proxy::address).collect();
-            assert_contains(&error.to_string(), &addresses.iter().map(String::as_str).collect::<Vec<_>>());
+            assert_contains(
+                &error.to_string(),
+                &addresses.iter().map(String::as_str).collect::<Vec<_>>(),
+            );
         }
     }
 }
@@ -256,12 +318,24 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
 async fn a_wait_survives_outages_shorter_than_the_expiry() {
     for nodes in [1, 3] {
         let routes = Routes::open(nodes).await;
-        let guard = routes.holder.mutex("name").expiry(10 * DEADLINE).fail_fast(false).lock().await.unwrap();
-        let mutex = routes.waiter.mutex("name").expiry(2 * EXPIRY).timeout_factor(0.5);
+        let guard = routes
+            .holder
+            .mutex("name")
+            .expiry(10 * DEADLINE)
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap();
+        let mutex = routes
+            .waiter
+            .mutex("name")
+            .expiry(2 * EXPIRY)
+            .timeout_factor(0.5);
         let wait = tokio::spawn(async move { mutex.lock().await });
         routes.until_in_queue("name", 1);
         // An entry contains the time at which it ends.
-        let entry = |server: &RedisServer| server.command(&["ZRANGE", "{name}:redsync:line", "0", "-1"]);
+        let entry =
+            |server: &RedisServer| server.command(&["ZRANGE", "{name}:redsync:line", "0", "-1"]);
         // Together they are longer than the waiter's expiry.
         for _ in 0..4 {
             routes.proxies.iter().for_each(Proxy::refuse);
@@ -271,19 +345,33 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
             routes.proxies.iter().for_each(Proxy::pass);
             wait_until("the waiter renews its place", DEADLINE, || {
                 wait.is_finished()
-                    || routes.servers.iter().zip(&before).all(|(it, before)| entry(it) != *before)
+                    || routes
+                        .servers
+                        .iter()
+                        .zip(&before)
+                        .all(|(it, before)| entry(it) != *before)
             });
         }
         assert!(!wait.is_finished(), "the wait ended during an outage");
         guard.unlock().await.unwrap();
-        drop(timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap().unwrap());
+        drop(
+            timeout(DEADLINE, wait)
+                .await
+                .expect("the waiter gets the lock")
+                .unwrap()
+                .unwrap(),
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling() {
-    let server = RedisServer::builder().user("no-pubsub", "secret", "~* resetchannels +@all").start();
-    let url = server.url().replace("redis://", "redis://no-pubsub:secret@");
+    let server = RedisServer::builder()
+        .user("no-pubsub", "secret", "~* resetchannels +@all")
+        .start();
+    let url = server
+        .url()
+        .replace("redis://", "redis://no-pubsub:secret@");
     let mut clients = Vec::new();
     for _ in 0..4 {
         let client = over([url.clone()]);
@@ -291,29 +379,52 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
         clients.push(client);
     }
     // The first holder may not publish either; the second may.
-    for (round, holder) in [clients.pop().unwrap(), connect_to(&server).await].into_iter().enumerate() {
+    for (round, holder) in [clients.pop().unwrap(), connect_to(&server).await]
+        .into_iter()
+        .enumerate()
+    {
         let name = format!("round-{round}");
-        let guard = holder.mutex(&name).expiry(EXPIRY).timeout_factor(0.25).lock().await.unwrap();
+        let guard = holder
+            .mutex(&name)
+            .expiry(EXPIRY)
+            .timeout_factor(0.25)
+            .lock()
+            .await
+            .unwrap();
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
         for (number, client) in clients.iter().enumerate() {
-            let (mutex, order) =
-                (client.mutex(&name).expiry(EXPIRY).timeout_factor(0.25), Arc::clone(&order));
+            let (mutex, order) = (
+                client.mutex(&name).expiry(EXPIRY).timeout_factor(0.25),
+                Arc::clone(&order),
+            );
             waits.push(tokio::spawn(async move {
                 let guard = mutex.lock().await.unwrap();
                 order.lock().unwrap().push(number);
                 guard.unlock().await.unwrap();
             }));
-            wait_until("the waiter is in the queue", DEADLINE, || server.waiting(&name) == number + 1);
+            wait_until("the waiter is in the queue", DEADLINE, || {
+                server.waiting(&name) == number + 1
+            });
         }
         let released = Stopwatch::start();
         guard.unlock().await.unwrap();
         for wait in waits {
-            timeout(DEADLINE, wait).await.expect("the waiter gets the lock").unwrap();
+            timeout(DEADLINE, wait)
+                .await
+                .expect("the waiter gets the lock")
+                .unwrap();
         }
-        println!("round {round}: all waiters had the lock after {:?}", released.net());
+        println!(
+            "round {round}: all waiters had the lock after {:?}",
+            released.net()
+        );
         assert_eq!(*order.lock().unwrap(), [0, 1, 2]);
-        assert!(released.net() <= EXPIRY + MARGIN, "the waiters must ask often: {:?}", released.net());
+        assert!(
+            released.net() <= EXPIRY + MARGIN,
+            "the waiters must ask often: {:?}",
+            released.net()
+        );
     }
     wait_until_empty(std::slice::from_ref(&server), DEADLINE);
 }

@@ -9,10 +9,13 @@ use tokio::time::timeout;
 
 use crate::support::{DEADLINE, connect_to};
 
-/// A lock of a client that has found many locks free. Waiters renew their places only after the test's
-/// deadline.
+/// A lock of a client that has found many locks free. Waiters renew their places only after the
+/// test's deadline.
 async fn often_free(server: &RedisServer) -> Mutex {
-    let mutex = connect_to(server).await.mutex("name").expiry(Duration::from_secs(600));
+    let mutex = connect_to(server)
+        .await
+        .mutex("name")
+        .expiry(Duration::from_secs(600));
     for _ in 0..110 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
@@ -48,13 +51,19 @@ async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
     let (mutex, other) = (often_free(&server).await, often_free(&server).await);
     let guard = mutex.lock().await.unwrap();
     let waiter = tokio::spawn(async move { other.lock().await?.unlock().await });
-    wait_until("the other client waits", DEADLINE, || server.waiting("name") == 1);
+    wait_until("the other client waits", DEADLINE, || {
+        server.waiting("name") == 1
+    });
     let before = server.command_count(command);
 
     guard.unlock().await.unwrap();
 
     assert_eq!(server.command_count(command), before + 1);
-    timeout(DEADLINE, waiter).await.expect("the lock is handed over").unwrap().unwrap();
+    timeout(DEADLINE, waiter)
+        .await
+        .expect("the lock is handed over")
+        .unwrap()
+        .unwrap();
     server.command(&["CONFIG", "RESETSTAT"]);
     for _ in 0..110 {
         mutex.lock().await.unwrap().unlock().await.unwrap();

@@ -1,5 +1,5 @@
-//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs these tests
-//! on Redis 6.2.5 too.
+//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs
+//! these tests on Redis 6.2.5 too.
 
 use std::time::Duration;
 
@@ -26,7 +26,9 @@ async fn a_proxy_without_resp3_keeps_locks_and_waiters_ask_it() {
         let mutex = mutex.clone();
         async move { mutex.lock().await }
     });
-    wait_until("the waiter is in the queue", DEADLINE, || server.waiting("name") == 1);
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        server.waiting("name") == 1
+    });
     let fence = first.fence();
     first.extend().await.unwrap();
     first.unlock().await.unwrap();
@@ -39,29 +41,58 @@ async fn a_proxy_without_resp3_keeps_locks_and_waiters_ask_it() {
 async fn a_server_without_scripts_grants_nothing_because_it_could_not_release() {
     let server = RedisServer::start();
     let proxy = without(&server, &["EVAL", "EVALSHA", "SCRIPT"]);
-    let error = over([proxy.url()]).mutex("name").try_lock().await.unwrap_err();
+    let error = over([proxy.url()])
+        .mutex("name")
+        .try_lock()
+        .await
+        .unwrap_err();
     let text = error.to_string();
-    assert!(text.contains("it runs no scripts, which locks need; load its Lua module"), "{text}");
-    assert_eq!((error.remedy(), server.keys()), (Some(Remedy::Node), Vec::new()));
+    assert!(
+        text.contains("it runs no scripts, which locks need; load its Lua module"),
+        "{text}"
+    );
+    assert_eq!(
+        (error.remedy(), server.keys()),
+        (Some(Remedy::Node), Vec::new())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_server_s_own_words_are_passed_on_if_it_refuses_the_login() {
     let server = RedisServer::builder().config("databases", "1").start();
-    let error: Error = Redsync::connect([format!("{}/5", server.url())]).await.unwrap_err();
-    assert!(error.to_string().contains("DB index is out of range"), "{error}");
+    let error: Error = Redsync::connect([format!("{}/5", server.url())])
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("DB index is out of range"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder().urls([server.url()]).expiry(LONG).build().unwrap();
+    let redsync = Redsync::builder()
+        .urls([server.url()])
+        .expiry(LONG)
+        .build()
+        .unwrap();
     let held = redsync.mutex("held").lock().await.unwrap();
     server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
 
     let errors = [
-        redsync.mutex("fenced").fenced().try_lock().await.unwrap_err(),
-        redsync.rw_mutex("{tag}:read").read().try_lock().await.unwrap_err(),
+        redsync
+            .mutex("fenced")
+            .fenced()
+            .try_lock()
+            .await
+            .unwrap_err(),
+        redsync
+            .rw_mutex("{tag}:read")
+            .read()
+            .try_lock()
+            .await
+            .unwrap_err(),
         held.extend().await.unwrap_err(),
     ];
 
@@ -72,30 +103,52 @@ async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
-    let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+    let server = RedisServer::builder()
+        .config("min-replicas-to-write", "1")
+        .start();
     let _replica = RedisServer::builder().replica_of(&server).start();
-    wait_until("it takes writes", 2 * DEADLINE, || server.command(&["DEL", "name"]).error().is_none());
+    wait_until("it takes writes", 2 * DEADLINE, || {
+        server.command(&["DEL", "name"]).error().is_none()
+    });
     let mutex = || over([server.url()]).mutex("name").expiry(LONG);
     let (held, waiter) = (mutex().lock().await.unwrap(), mutex());
     let mut waiting = tokio::spawn(async move { waiter.lock().await });
-    wait_until("the waiter is in the queue", DEADLINE, || server.waiting("name") == 1);
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        server.waiting("name") == 1
+    });
     server.command(&["CONFIG", "SET", "min-replicas-to-write", "2"]);
 
     // An old server runs the release, and pushes the grant.
     _ = held.unlock().await;
 
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_secs(1), &mut waiting)
+            .await
+            .is_err()
+    );
     waiting.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_versions_whose_scripts_ignore_missing_replicas_get_a_write_beside_them() {
     let server = RedisServer::start();
-    for (version, is_lax) in [("6.0.16", true), ("6.0.17", false), ("6.2.6", true), ("6.2.7", false)] {
-        let quirks =
-            [Quirk::InfoShows("redis_version", version), Quirk::Refuses("SET", "NOREPLICAS Too few")];
+    for (version, is_lax) in [
+        ("6.0.16", true),
+        ("6.0.17", false),
+        ("6.2.6", true),
+        ("6.2.7", false),
+    ] {
+        let quirks = [
+            Quirk::InfoShows("redis_version", version),
+            Quirk::Refuses("SET", "NOREPLICAS Too few"),
+        ];
         let front = Front::before(&server, &quirks);
-        let tried = over([front.url()]).mutex(version).expiry(LONG).fenced().try_lock().await;
+        let tried = over([front.url()])
+            .mutex(version)
+            .expiry(LONG)
+            .fenced()
+            .try_lock()
+            .await;
         assert_eq!(tried.is_err(), is_lax, "{version}: {tried:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! `Redsync::once` on a cluster and under Sentinel, where another server may answer without the mark.
+//! `Redsync::once` on a cluster and under Sentinel, where another server may answer without the
+//! mark.
 
 use std::time::Duration;
 
@@ -10,11 +11,18 @@ const PERIOD: Duration = Duration::from_secs(1_000 * 24 * 3_600);
 const EXPIRY: Duration = Duration::from_secs(3);
 
 async fn connect(url: &str) -> Redsync {
-    Redsync::builder().urls([url]).max_expiry(EXPIRY).connect().await.expect("the servers answer")
+    Redsync::builder()
+        .urls([url])
+        .max_expiry(EXPIRY)
+        .connect()
+        .await
+        .expect("the servers answer")
 }
 
 fn job(redsync: &Redsync, name: &str) -> Once {
-    redsync.once(name, PERIOD).with(LockOptions::new().expiry(EXPIRY).timeout_factor(0.5))
+    redsync
+        .once(name, PERIOD)
+        .with(LockOptions::new().expiry(EXPIRY).timeout_factor(0.5))
 }
 
 fn key_on(server: &RedisServer, part: &str) -> Option<String> {
@@ -34,39 +42,57 @@ async fn old_cluster() -> Cluster {
     let cluster = Cluster::start();
     let redsync = connect(&cluster.url()).await;
     for number in 0..30 {
-        let _ = redsync.mutex(format!("visit {number}")).expiry(EXPIRY).try_lock().await;
+        let _ = redsync
+            .mutex(format!("visit {number}"))
+            .expiry(EXPIRY)
+            .try_lock()
+            .await;
     }
     (0..3).for_each(|number| age(cluster.server(number)));
     cluster
 }
 
 async fn old_sentinels() -> Sentinels {
-    let sentinels = Sentinels::builder().min_replicas_to_write(1).min_replicas_max_lag(1).start();
+    let sentinels = Sentinels::builder()
+        .min_replicas_to_write(1)
+        .min_replicas_max_lag(1)
+        .start();
     connect(&sentinels.url("mymaster")).await;
     age(sentinels.server(sentinels.primary()));
     sentinels
 }
 
 async fn runs(job: &Once) -> bool {
-    let Some(turn) = job.begin().await.unwrap() else { return false };
+    let Some(turn) = job.begin().await.unwrap() else {
+        return false;
+    };
     assert_eq!(turn.guess(), None);
     turn.finish().await.unwrap();
     true
 }
 
-/// Expects that the job is refused for far longer than any lock, but not for much longer than a period.
+/// Expects that the job is refused for far longer than any lock, but not for much longer than a
+/// period.
 async fn is_refused(job: &Once) {
     let error = job.begin().await.expect_err("the job may have run");
     let doubt = 10 * DEADLINE..PERIOD + PERIOD / 10;
     let is_long = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(wait), .. } if doubt.contains(wait));
-    assert!(matches!(&error, Error::NoQuorum { nodes, .. } if nodes.iter().all(is_long)), "{error}");
+    assert!(
+        matches!(&error, Error::NoQuorum { nodes, .. } if nodes.iter().all(is_long)),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_cluster_the_server_of_the_mark_says_whether_it_may_have_forgotten_a_run() {
     let cluster = old_cluster().await;
     let redsync = connect(&cluster.url()).await;
-    let time = job(&redsync, "any").scheduled().await.unwrap().unwrap().as_secs();
+    let time = job(&redsync, "any")
+        .scheduled()
+        .await
+        .unwrap()
+        .unwrap()
+        .as_secs();
     let mark_of = |name: &str| format!("{name}:done:{}:{time}", PERIOD.as_secs());
     let owner = |key: &str| cluster.owner(cluster.slot_of(key));
     let name = (0..)
@@ -112,13 +138,20 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_mark_and_only_guesses_w
     let primary = sentinels.server(sentinels.await_new_primary(sentinels.kill_primary()));
     // As if the replica had lagged. The new primary accepts writes once it has a replica.
     wait_until("the mark is deleted", 3 * DEADLINE, || {
-        key_on(primary, "lost:done:").inspect(|mark| drop(primary.command(&["DEL", mark]))).is_none()
+        key_on(primary, "lost:done:")
+            .inspect(|mark| drop(primary.command(&["DEL", mark])))
+            .is_none()
     });
 
     let redsync = connect(&url).await;
     assert!(!runs(&job(&redsync, "kept").at_most_once()).await);
     is_refused(&job(&redsync, "lost").at_most_once()).await;
-    let turn = job(&redsync, "lost").run_if_unknown(true).begin().await.unwrap().expect("it is told to run");
+    let turn = job(&redsync, "lost")
+        .run_if_unknown(true)
+        .begin()
+        .await
+        .unwrap()
+        .expect("it is told to run");
     assert_eq!(turn.guess(), Some(Guess::RunIfUnknown));
 }
 
@@ -128,9 +161,16 @@ async fn a_scheduled_time_runs_once_on_a_cluster_and_under_sentinel() {
     for url in [cluster.url(), sentinels.url("mymaster")] {
         let redsync = connect(&url).await;
         for name in ["a", "b", "c", "{d}e"] {
-            let job =
-                redsync.once_at(name, "TZ=UTC @yearly").expiry(EXPIRY).timeout_factor(0.5).at_most_once();
-            assert_eq!([runs(&job).await, runs(&job).await], [true, false], "{name} on {url}");
+            let job = redsync
+                .once_at(name, "TZ=UTC @yearly")
+                .expiry(EXPIRY)
+                .timeout_factor(0.5)
+                .at_most_once();
+            assert_eq!(
+                [runs(&job).await, runs(&job).await],
+                [true, false],
+                "{name} on {url}"
+            );
         }
     }
 }

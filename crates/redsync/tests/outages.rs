@@ -1,5 +1,5 @@
-//! A held lock survives short outages: all servers are unreachable for a while, or restart one after another.
-//! No other client gets the lock.
+//! A held lock survives short outages: all servers are unreachable for a while, or restart one
+//! after another. No other client gets the lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,21 +17,33 @@ const EXPIRY: Duration = Duration::from_secs(3);
 /// Three fifths of the expiry: the first renewal and several retries fail.
 const OUTAGE: Duration = Duration::from_millis(1800);
 
-/// Holds a lock during an outage. Fails unless the guard renews itself afterwards and no server deleted the
-/// key.
+/// Holds a lock during an outage. Fails unless the guard renews itself afterwards and no server
+/// deleted the key.
 async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisServer, &Proxy)) {
     let servers = servers(3);
     let proxies: Vec<Proxy> = servers.iter().map(Proxy::before).collect();
     let redsync = over(proxies.iter().map(Proxy::url));
-    let guard = redsync.mutex("name").expiry(EXPIRY).timeout_factor(DEFAULT_FACTOR).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(DEFAULT_FACTOR)
+        .lock()
+        .await
+        .unwrap();
     // `lock` returns after two grants; the third may still be in flight.
     wait_until("every server has the key", DEADLINE, || {
         servers.iter().all(|server| server.get("name").is_some())
     });
     // A slow first request may have cost another one.
-    let writes: Vec<_> = servers.iter().map(|server| server.command_counts(["del", "set"])).collect();
+    let writes: Vec<_> = servers
+        .iter()
+        .map(|server| server.command_counts(["del", "set"]))
+        .collect();
     let each = |does: &dyn Fn(&RedisServer, &Proxy)| {
-        servers.iter().zip(&proxies).for_each(|(server, proxy)| does(server, proxy));
+        servers
+            .iter()
+            .zip(&proxies)
+            .for_each(|(server, proxy)| does(server, proxy));
     };
 
     each(&begins);
@@ -47,8 +59,16 @@ async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisSer
     assert!(guard.is_valid(), "{}", guard.lost().await);
     for (server, [deleted, set]) in servers.iter().zip(writes) {
         assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
-        assert_eq!(server.command_count("del"), deleted, "the key was deleted during the outage");
-        assert_eq!(server.command_count("set"), set, "the key was set again during the outage");
+        assert_eq!(
+            server.command_count("del"),
+            deleted,
+            "the key was deleted during the outage"
+        );
+        assert_eq!(
+            server.command_count("set"),
+            set,
+            "the key was set again during the outage"
+        );
     }
 }
 
@@ -85,7 +105,10 @@ struct Rival {
 
 impl Rival {
     fn of(redsync: &Redsync, expiry: Duration) -> Self {
-        let (tries, has_lock) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (tries, has_lock) = (
+            Arc::new(AtomicUsize::new(0)),
+            Arc::new(AtomicBool::new(false)),
+        );
         let task = tokio::spawn({
             let (tries, has_lock) = (Arc::clone(&tries), Arc::clone(&has_lock));
             let mutex = redsync.mutex("name").expiry(expiry);
@@ -101,13 +124,20 @@ impl Rival {
                 has_lock.store(true, Ordering::SeqCst);
             }
         });
-        Self { tries, has_lock, task }
+        Self {
+            tries,
+            has_lock,
+            task,
+        }
     }
 }
 
 fn guarded(servers: &[RedisServer]) -> Redsync {
     let builder = Redsync::builder().restart_guard(true);
-    builder.urls(servers.iter().map(RedisServer::url)).build().unwrap()
+    builder
+        .urls(servers.iter().map(RedisServer::url))
+        .build()
+        .unwrap()
 }
 
 async fn wait_until_repaired(server: &RedisServer, guard: &Guard) {
@@ -117,7 +147,9 @@ async fn wait_until_repaired(server: &RedisServer, guard: &Guard) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(DEADLINE, is_there).await.expect("the key is repaired");
+    timeout(DEADLINE, is_there)
+        .await
+        .expect("the key is repaired");
 }
 
 /// The result of a rolling restart under a held lock.
@@ -128,12 +160,18 @@ struct Rolled {
     after_unlock: bool,
 }
 
-/// Kills each of three servers in turn and restarts it without its data. Waits until it has the key again
-/// before it kills the next.
+/// Kills each of three servers in turn and restarts it without its data. Waits until it has the key
+/// again before it kills the next.
 async fn rolling_restart() -> Rolled {
     const EXPIRY: Duration = Duration::from_secs(2);
     let servers = servers(3);
-    let guard = guarded(&servers).mutex("name").expiry(EXPIRY).timeout_factor(0.25).lock().await.unwrap();
+    let guard = guarded(&servers)
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
     let rival = Rival::of(&guarded(&servers), EXPIRY);
     for server in &servers {
         wait_until_repaired(server, &guard).await;
@@ -149,7 +187,12 @@ async fn rolling_restart() -> Rolled {
     let tries = rival.tries.load(Ordering::SeqCst);
     guard.unlock().await.unwrap();
     let after_unlock = timeout(DEADLINE, rival.task).await.is_ok();
-    Rolled { is_valid, has_lock, tries, after_unlock }
+    Rolled {
+        is_valid,
+        has_lock,
+        tries,
+        after_unlock,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,14 +201,24 @@ async fn a_rolling_restart_loses_no_lock_and_admits_no_second_holder() {
 
     assert!(rolled.is_valid, "the lock was lost");
     assert!(!rolled.has_lock, "the rival got the lock");
-    assert!(rolled.tries > 20 && rolled.after_unlock, "the rival tried {} times", rolled.tries);
+    assert!(
+        rolled.tries > 20 && rolled.after_unlock,
+        "the rival tried {} times",
+        rolled.tries
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
     let servers = servers(3);
     let redsync = over(servers.iter().map(RedisServer::url));
-    let guard = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.5).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap();
     // `lock` returns after two grants, and the guard needs those of the two other servers.
     for server in &servers {
         wait_until_repaired(server, &guard).await;
@@ -186,7 +239,13 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// client has noticed that their connections are closed.
 async fn lock_and_kill(servers: &[RedisServer], killed: usize) -> (Redsync, Guard) {
     let redsync = connect(servers).await;
-    let guard = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     assert!(redsync.drain(DEADLINE).await);
 
     for server in &servers[..killed] {
@@ -197,7 +256,9 @@ async fn lock_and_kill(servers: &[RedisServer], killed: usize) -> (Redsync, Guar
 }
 
 /// Starts an extension to two hours, and checks that it waits.
-async fn start_waiting_extension(guard: Guard) -> tokio::task::JoinHandle<Result<(), redsync::Error>> {
+async fn start_waiting_extension(
+    guard: Guard,
+) -> tokio::task::JoinHandle<Result<(), redsync::Error>> {
     let extending = tokio::spawn(async move {
         guard.extend_by(2 * HOUR).await?;
         assert!(guard.remaining() > HOUR);
@@ -227,7 +288,11 @@ async fn an_extension_outlasts_the_restart_of_a_majority_and_reaches_the_other_s
     let (_redsync, guard) = lock_and_kill(&servers, 2).await;
     let before = servers[2].command_count("pexpire");
     let extending = start_waiting_extension(guard).await;
-    assert_eq!(servers[2].command_count("pexpire"), before, "nothing is sent without a majority");
+    assert_eq!(
+        servers[2].command_count("pexpire"),
+        before,
+        "nothing is sent without a majority"
+    );
 
     servers[0].restart();
 
@@ -237,14 +302,29 @@ async fn an_extension_outlasts_the_restart_of_a_majority_and_reaches_the_other_s
 #[tokio::test(flavor = "multi_thread")]
 async fn an_extension_waits_for_a_server_that_loads_its_data() {
     let builder = RedisServer::builder().config("enable-debug-command", "yes");
-    let is_redis_6 = RedisServer::start().info("server").contains("redis_version:6.");
-    let servers = [if is_redis_6 { RedisServer::start() } else { builder.start() }];
+    let is_redis_6 = RedisServer::start()
+        .info("server")
+        .contains("redis_version:6.");
+    let servers = [if is_redis_6 {
+        RedisServer::start()
+    } else {
+        builder.start()
+    }];
     let server = &servers[0];
     let (_redsync, guard) = lock_and_kill(&servers, 0).await;
     // Loading takes a second, in which the server answers once in 1,024 keys.
-    server.command(&["EVAL", "for n = 1, 10000 do redis.call('SET', 'key:' .. n, n) end", "0"]);
+    server.command(&[
+        "EVAL",
+        "for n = 1, 10000 do redis.call('SET', 'key:' .. n, n) end",
+        "0",
+    ]);
     server.command(&["CONFIG", "SET", "key-load-delay", "50"]);
-    server.command(&["CONFIG", "SET", "loading-process-events-interval-bytes", "1024"]);
+    server.command(&[
+        "CONFIG",
+        "SET",
+        "loading-process-events-interval-bytes",
+        "1024",
+    ]);
 
     let extended = std::thread::scope(|scope| {
         // Unlike a restart, this keeps the connection open, so the request itself is refused.
@@ -263,7 +343,13 @@ async fn an_extension_waits_for_half_of_the_validity_and_for_five_seconds_at_mos
     for expiry in [Duration::from_secs(4), HOUR] {
         let node = MemoryNode::new();
         let redsync = Redsync::builder().nodes([node.clone()]).build().unwrap();
-        let guard = redsync.mutex("name").expiry(expiry).renew(false).lock().await.unwrap();
+        let guard = redsync
+            .mutex("name")
+            .expiry(expiry)
+            .renew(false)
+            .lock()
+            .await
+            .unwrap();
         let limit = Duration::from_secs(5).min(guard.remaining() / 2);
         node.set_down(true);
         let began = tokio::time::Instant::now();
@@ -272,7 +358,10 @@ async fn an_extension_waits_for_half_of_the_validity_and_for_five_seconds_at_mos
 
         let waited = began.elapsed();
         assert_eq!(error.kind(), ErrorKind::NoQuorum);
-        assert!((limit.mul_f64(0.9)..=limit).contains(&waited), "{waited:?} of {limit:?}");
+        assert!(
+            (limit.mul_f64(0.9)..=limit).contains(&waited),
+            "{waited:?} of {limit:?}"
+        );
         assert!(guard.is_valid());
     }
 }

@@ -1,5 +1,5 @@
-//! A lock keeps serving when more callers arrive than it can serve. The whole library runs here in paused
-//! time. The protocol crate simulates the rule alone, with more loads.
+//! A lock keeps serving when more callers arrive than it can serve. The whole library runs here in
+//! paused time. The protocol crate simulates the rule alone, with more loads.
 
 use std::time::Duration;
 
@@ -22,7 +22,11 @@ const FIVE_TIMES: Duration = Duration::from_millis(15);
 fn goodput(calls: &[Call], start: Instant) -> f64 {
     let measured = start + WARM_UP..start + DURATION;
     let is_measured = |call: &&Call| call.began.is_some_and(|began| measured.contains(&began));
-    let served = calls.iter().filter(is_measured).filter(|call| call.result.is_ok()).count();
+    let served = calls
+        .iter()
+        .filter(is_measured)
+        .filter(|call| call.result.is_ok())
+        .count();
     served as f64 / (DURATION - WARM_UP).as_secs_f64()
 }
 
@@ -87,7 +91,8 @@ async fn a_lock_keeps_serving_on_a_node_that_cannot_push() {
     let call = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
     let calls = crowd(&polling_clients(2), SEED, FIVE_TIMES, DURATION, call).await;
 
-    // With pushes it serves 13 calls a second. Each poll adds a round trip and a part of its interval.
+    // With pushes it serves 13 calls a second. Each poll adds a round trip and a part of its
+    // interval.
     let goodput = goodput(&calls, start);
     assert!(goodput >= 6.0, "{goodput:.1}");
 }
@@ -97,21 +102,30 @@ async fn calls_fail_at_their_limit_and_the_others_are_served_in_order() {
     let call = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
     let calls = crowd(&distant_clients(4, 1), SEED, FIVE_TIMES, DURATION, call).await;
 
-    let (served, failed): (Vec<Call>, Vec<Call>) = calls.iter().partition(|call| call.result.is_ok());
+    let (served, failed): (Vec<Call>, Vec<Call>) =
+        calls.iter().partition(|call| call.result.is_ok());
     assert!(failed.len() > served.len());
     for call in failed {
         assert_eq!(call.result, Err(Some(ErrorKind::Taken)));
-        assert!((LIMIT..LIMIT + ROUND_TRIP * 2).contains(&(call.returned - call.arrived)), "{call:?}");
+        assert!(
+            (LIMIT..LIMIT + ROUND_TRIP * 2).contains(&(call.returned - call.arrived)),
+            "{call:?}"
+        );
     }
     assert!(served.is_sorted_by_key(|call| call.began));
 }
 
-/// Returns by how many calls each caller without a limit was overtaken, among callers with `ending`.
+/// Returns by how many calls each caller without a limit was overtaken, among callers with
+/// `ending`.
 async fn overtakers_of_patient_callers(ending: Ending, has_own_client: bool) -> Vec<usize> {
     let clients = distant_clients(2, 1);
     let impatient = |redsync, number| call(redsync, number, Primitive::Mutex, ending, WORK);
     let patient = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Never, WORK);
-    let patient_client = if has_own_client { &clients[1..] } else { &clients[..1] };
+    let patient_client = if has_own_client {
+        &clients[1..]
+    } else {
+        &clients[..1]
+    };
 
     let (others, patient_calls) = tokio::join!(
         crowd(&clients[..1], SEED, FIVE_TIMES, DURATION, impatient),
@@ -120,8 +134,12 @@ async fn overtakers_of_patient_callers(ending: Ending, has_own_client: bool) -> 
 
     let overtakers = |call: &Call| {
         assert_eq!(call.result, Ok(()));
-        let later = others.iter().filter(|other| other.arrived > call.arrived + ROUND_TRIP);
-        later.filter(|other| other.began.is_some() && other.began < call.began).count()
+        let later = others
+            .iter()
+            .filter(|other| other.arrived > call.arrived + ROUND_TRIP);
+        later
+            .filter(|other| other.began.is_some() && other.began < call.began)
+            .count()
     };
     patient_calls.iter().map(overtakers).collect()
 }
@@ -131,7 +149,11 @@ async fn a_caller_without_a_limit_keeps_its_turn_in_a_client_that_cancels_nothin
     for (ending, has_own_client) in [(Ending::Wait, false), (Ending::Timeout, true)] {
         let overtakers = overtakers_of_patient_callers(ending, has_own_client).await;
 
-        assert_eq!(overtakers.iter().max(), Some(&0), "{overtakers:?} with {ending:?}");
+        assert_eq!(
+            overtakers.iter().max(),
+            Some(&0),
+            "{overtakers:?} with {ending:?}"
+        );
     }
 }
 
@@ -139,7 +161,13 @@ async fn a_caller_without_a_limit_keeps_its_turn_in_a_client_that_cancels_nothin
 async fn a_caller_without_a_limit_is_served_a_few_turns_late_in_a_client_that_cancels_others() {
     let overtakers = overtakers_of_patient_callers(Ending::Timeout, false).await;
 
-    assert!(overtakers.iter().max().is_some_and(|most| (1..=5).contains(most)), "{overtakers:?}");
+    assert!(
+        overtakers
+            .iter()
+            .max()
+            .is_some_and(|most| (1..=5).contains(most)),
+        "{overtakers:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,7 +198,10 @@ async fn a_shutdown_also_ends_the_calls_that_have_left_the_queue() {
         began
     };
 
-    let (calls, shutdown) = tokio::join!(crowd(&clients, SEED, FIVE_TIMES / 4, WARM_UP * 2, call), shutdown);
+    let (calls, shutdown) = tokio::join!(
+        crowd(&clients, SEED, FIVE_TIMES / 4, WARM_UP * 2, call),
+        shutdown
+    );
 
     for call in calls.iter().filter(|call| call.began.is_none()) {
         assert!(call.returned <= shutdown + ROUND_TRIP, "{call:?}");

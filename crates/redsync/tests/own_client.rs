@@ -12,7 +12,9 @@ use tokio::time::timeout;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 async fn redsync_with_plain_client(server: &RedisServer) -> Redsync {
-    let client = PlainClient::connect(&server.address()).await.expect("a server that just started");
+    let client = PlainClient::connect(&server.address())
+        .await
+        .expect("a server that just started");
     Redsync::new(RedisNode::with_client(client)).expect("one node")
 }
 
@@ -25,17 +27,32 @@ async fn a_custom_client_and_the_built_in_client_exclude_each_other() {
     let guard = ours.mutex("shared").lock().await.unwrap();
     assert!(theirs.mutex("shared").try_lock().await.unwrap().is_none());
     guard.extend().await.unwrap();
-    let holder = theirs.inspect("shared").await.unwrap().holder().expect("the lock is held");
+    let holder = theirs
+        .inspect("shared")
+        .await
+        .unwrap()
+        .holder()
+        .expect("the lock is held");
     assert_eq!(holder.token(), guard.token().as_str());
     guard.unlock().await.unwrap();
-    theirs.mutex("shared").try_lock().await.unwrap().expect("the lock is free again").unlock().await.unwrap();
+    theirs
+        .mutex("shared")
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lock is free again")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn two_waiters_with_custom_clients_both_get_the_lock() {
     let server = RedisServer::start();
-    let (first, second) =
-        (redsync_with_plain_client(&server).await, redsync_with_plain_client(&server).await);
+    let (first, second) = (
+        redsync_with_plain_client(&server).await,
+        redsync_with_plain_client(&server).await,
+    );
     let guard = first.mutex("queue").lock().await.unwrap();
     let waiting = [first.mutex("queue"), second.mutex("queue")]
         .map(|mutex| tokio::spawn(async move { mutex.lock().await?.unlock().await }));
@@ -50,7 +67,11 @@ async fn two_waiters_with_custom_clients_both_get_the_lock() {
     guard.unlock().await.unwrap();
 
     for waited in waiting {
-        timeout(DEADLINE, waited).await.expect("the waiter gets the lock").unwrap().unwrap();
+        timeout(DEADLINE, waited)
+            .await
+            .expect("the waiter gets the lock")
+            .unwrap()
+            .unwrap();
     }
     assert_eq!(server.keys(), Vec::<String>::new());
 }

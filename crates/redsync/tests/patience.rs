@@ -1,4 +1,5 @@
-//! Connecting uses up neither a try nor a request's deadline, and a wait lasts as long as its limit says.
+//! Connecting uses up neither a try nor a request's deadline, and a wait lasts as long as its limit
+//! says.
 
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use crate::support::{DEFAULT_FACTOR, over, timed};
 
 /// A client that needs 1.5 s for its first connection. A request may take 400 ms.
 fn slow_to_connect(server: &RedisServer) -> Redsync {
-    let builder = Redsync::builder().urls([server.url()]).credentials(|_| async {
-        sleep(Duration::from_millis(1_500)).await;
-        Ok(Credentials::new("default", "any"))
-    });
+    let builder = Redsync::builder()
+        .urls([server.url()])
+        .credentials(|_| async {
+            sleep(Duration::from_millis(1_500)).await;
+            Ok(Credentials::new("default", "any"))
+        });
     builder.build().unwrap()
 }
 
@@ -24,17 +27,81 @@ async fn every_first_call_waits_for_its_connection() {
     let server = RedisServer::start();
     let client = || slow_to_connect(&server);
     let moment = Duration::from_millis(1);
-    let lease = over([server.url()]).mutex("leased").lock().await.unwrap().into_lease();
+    let lease = over([server.url()])
+        .mutex("leased")
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
     tokio::join!(
-        async { assert!(client().mutex("try").fenced().try_lock().await.unwrap().is_some()) },
-        async { drop(client().mutex("queue").fenced().wait(moment).lock().await.unwrap()) },
         async {
-            drop(client().mutex("poll").wait(Wait::up_to(moment).retry_delay(moment)).lock().await.unwrap());
+            assert!(
+                client()
+                    .mutex("try")
+                    .fenced()
+                    .try_lock()
+                    .await
+                    .unwrap()
+                    .is_some()
+            )
         },
-        async { drop(client().lock_all(["a", "b"]).wait(moment).lock().await.unwrap()) },
-        async { drop(client().semaphore("slots", 2).wait(moment).acquire().await.unwrap()) },
-        async { assert!(!client().once("job", Duration::from_secs(60)).is_done().await.unwrap()) },
-        async { assert!(client().inspect("free").await.unwrap().nodes()[0].answer.is_ok()) },
+        async {
+            drop(
+                client()
+                    .mutex("queue")
+                    .fenced()
+                    .wait(moment)
+                    .lock()
+                    .await
+                    .unwrap(),
+            )
+        },
+        async {
+            drop(
+                client()
+                    .mutex("poll")
+                    .wait(Wait::up_to(moment).retry_delay(moment))
+                    .lock()
+                    .await
+                    .unwrap(),
+            );
+        },
+        async {
+            drop(
+                client()
+                    .lock_all(["a", "b"])
+                    .wait(moment)
+                    .lock()
+                    .await
+                    .unwrap(),
+            )
+        },
+        async {
+            drop(
+                client()
+                    .semaphore("slots", 2)
+                    .wait(moment)
+                    .acquire()
+                    .await
+                    .unwrap(),
+            )
+        },
+        async {
+            assert!(
+                !client()
+                    .once("job", Duration::from_secs(60))
+                    .is_done()
+                    .await
+                    .unwrap()
+            )
+        },
+        async {
+            assert!(
+                client().inspect("free").await.unwrap().nodes()[0]
+                    .answer
+                    .is_ok()
+            )
+        },
         async { drop(client().adopt(&lease).await.unwrap()) },
         async { client().check_nodes().await.unwrap() },
     );
@@ -45,7 +112,11 @@ async fn connecting_costs_no_validity() {
     let server = RedisServer::start();
     let mutex = slow_to_connect(&server).mutex("name").renew(false);
     let guard = mutex.try_lock().await.unwrap().unwrap();
-    assert!(guard.remaining() > Duration::from_millis(6_700), "{:?}", guard.remaining());
+    assert!(
+        guard.remaining() > Duration::from_millis(6_700),
+        "{:?}",
+        guard.remaining()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +126,10 @@ async fn a_minority_that_hangs_while_connecting_delays_no_first_try() {
     let mutex = over(servers.iter().map(RedisServer::url)).mutex("name");
     let (took, guard) = timed(mutex.try_lock()).await;
     // Connecting may take 3 s.
-    assert!(guard.unwrap().is_some() && took < Duration::from_secs(2), "{took:?}");
+    assert!(
+        guard.unwrap().is_some() && took < Duration::from_secs(2),
+        "{took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +138,12 @@ async fn a_connection_that_was_forgotten_on_the_way_does_not_use_up_a_try() {
     let forgotten = async || {
         let proxy = Proxy::before(&server);
         let options = LockOptions::new().timeout_factor(0.25);
-        let redsync = Redsync::builder().urls(proxy.url()).lock_options(options).connect().await.unwrap();
+        let redsync = Redsync::builder()
+            .urls(proxy.url())
+            .lock_options(options)
+            .connect()
+            .await
+            .unwrap();
         proxy.half_open();
         (proxy, redsync)
     };
@@ -89,10 +168,17 @@ async fn a_try_on_a_forgotten_connection_goes_on_if_another_request_has_replaced
     let try_beside = async |other: &str| {
         let proxy = Proxy::before(&server);
         let redsync = Redsync::connect(proxy.url()).await.unwrap();
-        let guard = redsync.mutex(format!("held {other}")).renew(false).lock().await.unwrap();
+        let guard = redsync
+            .mutex(format!("held {other}"))
+            .renew(false)
+            .lock()
+            .await
+            .unwrap();
         proxy.half_open();
         // The other request may take 400 ms, this one 2 s.
-        let patient = redsync.mutex(format!("beside {other}")).timeout_factor(0.25);
+        let patient = redsync
+            .mutex(format!("beside {other}"))
+            .timeout_factor(0.25);
         let (tried, ()) = tokio::join!(patient.lock_now(), async {
             match other {
                 "try" => _ = redsync.mutex("other").lock_now().await,
@@ -111,7 +197,10 @@ async fn a_try_that_times_out_on_a_connection_that_stays_is_not_repeated() {
     let mutex = Redsync::new(node.clone()).unwrap().mutex("name");
     node.hangs(&[Kind::Acquire]);
 
-    assert_eq!(mutex.try_lock().await.unwrap_err().kind(), ErrorKind::NoQuorum);
+    assert_eq!(
+        mutex.try_lock().await.unwrap_err().kind(),
+        ErrorKind::NoQuorum
+    );
 
     assert_eq!(node.count(Kind::Acquire), 1);
 }
@@ -146,14 +235,38 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     proxy.refuse();
-    let (redsync, limit, expiry) = (over([proxy.url()]), Duration::from_secs(30), Duration::from_secs(1));
+    let (redsync, limit, expiry) = (
+        over([proxy.url()]),
+        Duration::from_secs(30),
+        Duration::from_secs(1),
+    );
     let mutex = |name| redsync.mutex(name).expiry(expiry).timeout_factor(0.4);
     let polling = Wait::up_to(limit).retry_delay(Duration::from_millis(50));
     tokio::join!(
         async { drop(mutex("queue").wait(limit).lock().await.unwrap()) },
         async { drop(mutex("poll").wait(polling).lock().await.unwrap()) },
-        async { drop(redsync.lock_all(["a", "b"]).expiry(expiry).wait(limit).lock().await.unwrap()) },
-        async { drop(redsync.semaphore("slots", 2).expiry(expiry).wait(limit).acquire().await.unwrap()) },
+        async {
+            drop(
+                redsync
+                    .lock_all(["a", "b"])
+                    .expiry(expiry)
+                    .wait(limit)
+                    .lock()
+                    .await
+                    .unwrap(),
+            )
+        },
+        async {
+            drop(
+                redsync
+                    .semaphore("slots", 2)
+                    .expiry(expiry)
+                    .wait(limit)
+                    .acquire()
+                    .await
+                    .unwrap(),
+            )
+        },
         async {
             let once = redsync
                 .once("job", Duration::from_secs(60))
@@ -162,7 +275,10 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
         },
         async {
             // A wait without a limit gives up after one expiry.
-            assert_eq!(mutex("unlimited").lock().await.unwrap_err().kind(), ErrorKind::NoQuorum);
+            assert_eq!(
+                mutex("unlimited").lock().await.unwrap_err().kind(),
+                ErrorKind::NoQuorum
+            );
             sleep(expiry).await;
             proxy.pass();
         },

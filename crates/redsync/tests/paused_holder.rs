@@ -1,5 +1,5 @@
-//! The example `paused_holder` prints what its description promises: without fences, a late write destroys an
-//! update; with fences, the account refuses it.
+//! The example `paused_holder` prints what its description promises: without fences, a late write
+//! destroys an update; with fences, the account refuses it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,14 +7,20 @@ use std::sync::LazyLock;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/paused_holder.rs");
 
-/// The example's binary. Cargo builds it for a run of all tests, but not for a run of this file alone.
+/// The example's binary. Cargo builds it for a run of all tests, but not for a run of this file
+/// alone.
 fn program() -> PathBuf {
     let mut path = std::env::current_exe().unwrap();
     path.pop();
     path.pop();
-    path.push(format!("examples/paused_holder{}", std::env::consts::EXE_SUFFIX));
+    path.push(format!(
+        "examples/paused_holder{}",
+        std::env::consts::EXE_SUFFIX
+    ));
     let build = "build it: cargo build -p redsync-lock --example paused_holder";
-    let built = path.metadata().unwrap_or_else(|error| panic!("{}: {error}; {build}", path.display()));
+    let built = path
+        .metadata()
+        .unwrap_or_else(|error| panic!("{}: {error}; {build}", path.display()));
     let written = std::fs::metadata(SOURCE).unwrap();
     assert!(
         built.modified().unwrap() >= written.modified().unwrap(),
@@ -28,8 +34,15 @@ fn program() -> PathBuf {
 static OUTPUT: LazyLock<[String; 2]> = LazyLock::new(|| {
     let ran = Command::new(program()).output().unwrap();
     let output = String::from_utf8(ran.stdout).unwrap();
-    assert!(ran.status.success(), "{}: {output}{}", ran.status, String::from_utf8_lossy(&ran.stderr));
-    let (without, with) = output.split_once("WITH FENCES").expect("the example prints both parts");
+    assert!(
+        ran.status.success(),
+        "{}: {output}{}",
+        ran.status,
+        String::from_utf8_lossy(&ran.stderr)
+    );
+    let (without, with) = output
+        .split_once("WITH FENCES")
+        .expect("the example prints both parts");
     [without.to_owned(), with.to_owned()]
 });
 
@@ -89,7 +102,13 @@ fn with_fences_the_account_refuses_a_late_write_and_keeps_both_updates() {
 #[test]
 fn each_of_three_holders_has_a_larger_fence() {
     let [_, with] = &*OUTPUT;
-    let fences = with.split("with fence ").skip(1).map(|rest| rest.split_once(' ').unwrap().0);
+    let fences = with
+        .split("with fence ")
+        .skip(1)
+        .map(|rest| rest.split_once(' ').unwrap().0);
     let fences: Vec<redsync::Fence> = fences.map(|fence| fence.parse().unwrap()).collect();
-    assert!(fences.len() == 3 && fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
+    assert!(
+        fences.len() == 3 && fences.is_sorted_by(|earlier, later| earlier < later),
+        "{fences:?}"
+    );
 }

@@ -18,7 +18,12 @@ fn with_node() -> (MemoryNode, Redsync) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_in_memory_expires_by_paused_time_by_default() {
-    let mutex = Redsync::connect(["memory:"]).await.unwrap().mutex("name").expiry(HOUR).renew(false);
+    let mutex = Redsync::connect(["memory:"])
+        .await
+        .unwrap()
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false);
     let (first, began) = (mutex.lock().await.unwrap(), Instant::now());
     let waiting = tokio::spawn(async move { mutex.lock().await });
 
@@ -30,7 +35,13 @@ async fn a_lease_in_memory_expires_by_paused_time_by_default() {
 #[tokio::test(start_paused = true)]
 async fn two_clients_of_a_memory_node_share_the_paused_time() {
     let (node, redsync) = with_node();
-    let _first = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    let _first = redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     sleep(HOUR / 2).await;
     let mutex = Redsync::new(node).unwrap().mutex("name");
     assert!(mutex.try_lock().await.unwrap().is_none());
@@ -43,7 +54,13 @@ async fn two_clients_of_a_memory_node_share_the_paused_time() {
 #[tokio::test]
 async fn a_memory_node_keeps_the_real_time_of_a_client_that_was_built_before_the_pause() {
     let (node, redsync) = with_node();
-    let first = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    let first = redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     tokio::time::pause();
     let mutex = Redsync::new(node).unwrap().mutex("name");
 
@@ -55,8 +72,14 @@ async fn a_memory_node_keeps_the_real_time_of_a_client_that_was_built_before_the
 #[tokio::test(start_paused = true)]
 async fn a_memory_node_keeps_the_real_time_of_a_blocking_client() {
     let node = MemoryNode::new();
-    let blocking = redsync::blocking::Redsync::build(Redsync::builder().nodes(node.clone())).unwrap();
-    let first = blocking.mutex("name").expiry(HOUR).renew(false).lock().unwrap();
+    let blocking =
+        redsync::blocking::Redsync::build(Redsync::builder().nodes(node.clone())).unwrap();
+    let first = blocking
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false)
+        .lock()
+        .unwrap();
     let mutex = Redsync::new(node).unwrap().mutex("name");
 
     sleep(2 * HOUR).await;
@@ -67,7 +90,13 @@ async fn a_memory_node_keeps_the_real_time_of_a_blocking_client() {
 #[tokio::test(start_paused = true)]
 async fn a_memory_that_others_may_share_keeps_the_real_time() {
     let redsync = Redsync::connect(["memory:paused"]).await.unwrap();
-    let guard = redsync.mutex("name").expiry(HOUR).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
 
     sleep(2 * HOUR).await;
 
@@ -84,7 +113,10 @@ async fn a_guard_is_renewed_in_paused_time_and_lost_when_its_node_is_down() {
     node.set_down(true);
 
     timeout(10 * SECOND, guard.lost()).await.unwrap();
-    assert!(matches!(redsync.mutex("other").try_lock().await, Err(Error::NoQuorum { .. })));
+    assert!(matches!(
+        redsync.mutex("other").try_lock().await,
+        Err(Error::NoQuorum { .. })
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,18 +129,28 @@ async fn a_waiter_gets_the_lock_when_the_node_is_back() {
 
     node.set_down(false);
 
-    let _guard = timeout(10 * SECOND, waiting).await.unwrap().unwrap().unwrap();
+    let _guard = timeout(10 * SECOND, waiting)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn adopting_times_out_if_a_node_does_not_tell_its_uptime() {
     let node = Scripted::with_clock(TokioClock::new());
-    let builder = Redsync::builder().nodes(node.clone()).restart_guard(true).max_expiry(10 * SECOND);
+    let builder = Redsync::builder()
+        .nodes(node.clone())
+        .restart_guard(true)
+        .max_expiry(10 * SECOND);
     let redsync = builder.clock(TokioClock::new()).build().unwrap();
     let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
     node.hangs_in_a_failover();
 
     let adopted = timeout(2 * SECOND, redsync.adopt(&lease)).await.unwrap();
 
-    assert!(matches!(adopted, Err(Error::NoQuorum { .. })), "{adopted:?}");
+    assert!(
+        matches!(adopted, Err(Error::NoQuorum { .. })),
+        "{adopted:?}"
+    );
 }

@@ -10,26 +10,48 @@ use tokio::time::timeout;
 use crate::support::DEADLINE;
 
 fn client(url: &str, prefix: &str) -> Redsync {
-    Redsync::builder().urls([url]).prefix(prefix).build().unwrap()
+    Redsync::builder()
+        .urls([url])
+        .prefix(prefix)
+        .build()
+        .unwrap()
 }
 
 async fn listed(redsync: &Redsync, pattern: &str) -> Vec<String> {
-    let listing = redsync.list(&Search::matching(pattern).unwrap()).await.unwrap();
+    let listing = redsync
+        .list(&Search::matching(pattern).unwrap())
+        .await
+        .unwrap();
     assert!(listing.failures.is_empty(), "{listing:?}");
-    listing.held().map(|(lock, _)| lock.name.to_string()).collect()
+    listing
+        .held()
+        .map(|(lock, _)| lock.name.to_string())
+        .collect()
 }
 
 #[tokio::test]
 async fn the_key_is_prefix_and_name() {
     let server = RedisServer::start();
-    let [staging, live, plain] = ["staging:", "live:", ""].map(|prefix| client(&server.url(), prefix));
+    let [staging, live, plain] =
+        ["staging:", "live:", ""].map(|prefix| client(&server.url(), prefix));
 
     let guard = staging.mutex("a").lock().await.unwrap();
 
-    assert_eq!(server.get("staging:a").as_deref(), Some(guard.token().as_str()));
+    assert_eq!(
+        server.get("staging:a").as_deref(),
+        Some(guard.token().as_str())
+    );
     assert!(plain.mutex("staging:a").try_lock().await.unwrap().is_none());
     assert!(live.mutex("a").try_lock().await.unwrap().is_some());
-    assert!(staging.mutex("staging:a").try_lock().await.unwrap().is_some(), "that is another name");
+    assert!(
+        staging
+            .mutex("staging:a")
+            .try_lock()
+            .await
+            .unwrap()
+            .is_some(),
+        "that is another name"
+    );
 }
 
 #[tokio::test]
@@ -49,7 +71,10 @@ async fn a_lease_is_adopted_under_its_own_prefix_only() {
 #[tokio::test]
 async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
     let (server, directory) = (RedisServer::start(), tempfile::tempdir().unwrap());
-    for url in [server.url(), format!("sqlite://{}", directory.path().join("locks.db").display())] {
+    for url in [
+        server.url(),
+        format!("sqlite://{}", directory.path().join("locks.db").display()),
+    ] {
         let (first, second) = (client(&url, "p:"), client(&url, "p:"));
         let holder = first.mutex("a").expiry(DEADLINE * 10).lock().await.unwrap();
         let mutex = second.mutex("a").expiry(DEADLINE * 10);
@@ -60,7 +85,14 @@ async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
 
         holder.unlock().await.unwrap();
 
-        timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap().unlock().await.unwrap();
+        timeout(DEADLINE, waiter)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 
@@ -69,16 +101,33 @@ async fn semaphores_and_listings_stay_within_the_prefix() {
     for prefix in ["p:", "{p}:", "*[p]?"] {
         let server = RedisServer::start();
         let (own, plain) = (client(&server.url(), prefix), client(&server.url(), ""));
-        let _outside =
-            (plain.mutex("xpy").lock().await.unwrap(), plain.semaphore("s", 1).acquire().await.unwrap());
-        let _inside = (own.mutex("a").lock().await.unwrap(), own.semaphore("s", 1).acquire().await.unwrap());
+        let _outside = (
+            plain.mutex("xpy").lock().await.unwrap(),
+            plain.semaphore("s", 1).acquire().await.unwrap(),
+        );
+        let _inside = (
+            own.mutex("a").lock().await.unwrap(),
+            own.semaphore("s", 1).acquire().await.unwrap(),
+        );
 
-        assert!(plain.semaphore(format!("{prefix}s"), 1).try_acquire().await.unwrap().is_none(), "{prefix}");
+        assert!(
+            plain
+                .semaphore(format!("{prefix}s"), 1)
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_none(),
+            "{prefix}"
+        );
         assert_eq!(listed(&own, "a*").await, ["a"], "{prefix}");
         let mut all = listed(&own, "*").await;
         // The semaphore's own lock may not be released yet.
         all.retain(|name| name != "s");
-        assert_eq!(all, ["a", "{s}:redsync:slot:0", "{s}:redsync:slots"], "{prefix}");
+        assert_eq!(
+            all,
+            ["a", "{s}:redsync:slot:0", "{s}:redsync:slots"],
+            "{prefix}"
+        );
     }
 }
 
@@ -88,7 +137,12 @@ async fn two_key_patterns_suffice_for_every_kind_of_lock() {
     let server = RedisServer::builder().user("ann", "secret", rules).start();
     let redsync = client(&format!("redis://ann:secret@{}", server.address()), "app:");
 
-    let guards = redsync.lock_all(["a", "{b}c"]).fenced().lock().await.unwrap();
+    let guards = redsync
+        .lock_all(["a", "{b}c"])
+        .fenced()
+        .lock()
+        .await
+        .unwrap();
     let _reader = redsync.rw_mutex("r").read().lock().await.unwrap();
     let _permits = (
         redsync.semaphore("s", 2).acquire().await.unwrap(),
@@ -103,8 +157,16 @@ async fn two_key_patterns_suffice_for_every_kind_of_lock() {
     assert!(redsync.inspect("e").await.unwrap().holder().is_some());
     assert!(listed(&redsync, "*").await.contains(&"{b}c".to_owned()));
     let holder = redsync.inspect("a").await.unwrap().holder().unwrap();
-    assert!(redsync.mutex("a").request_release(&holder, "").await.unwrap());
-    timeout(DEADLINE, guards.get("a").unwrap().release_requested()).await.unwrap();
+    assert!(
+        redsync
+            .mutex("a")
+            .request_release(&holder, "")
+            .await
+            .unwrap()
+    );
+    timeout(DEADLINE, guards.get("a").unwrap().release_requested())
+        .await
+        .unwrap();
     redsync.mutex("a").force_unlock(&holder).await.unwrap();
     assert_eq!(server.get("app:a"), None);
 }
@@ -112,21 +174,49 @@ async fn two_key_patterns_suffice_for_every_kind_of_lock() {
 #[tokio::test]
 async fn a_prefix_or_name_that_makes_no_key_is_invalid() {
     for prefix in ["p".repeat(513), "{p}:redsync:".to_owned()] {
-        let error = Redsync::builder().urls(["memory:"]).prefix(prefix).build().unwrap_err();
+        let error = Redsync::builder()
+            .urls(["memory:"])
+            .prefix(prefix)
+            .build()
+            .unwrap_err();
         assert!(error.to_string().contains("invalid prefix"), "{error}");
     }
     let redsync = client("memory:", "{p}:");
-    for name in ["n".repeat(1021), "redsync:fence".to_owned(), "redsync:slots".to_owned()] {
-        assert_eq!(redsync.mutex(&name).lock().await.unwrap_err().kind(), ErrorKind::Invalid);
-        assert_eq!(redsync.inspect(&name).await.unwrap_err().kind(), ErrorKind::Invalid);
+    for name in [
+        "n".repeat(1021),
+        "redsync:fence".to_owned(),
+        "redsync:slots".to_owned(),
+    ] {
+        assert_eq!(
+            redsync.mutex(&name).lock().await.unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
+        assert_eq!(
+            redsync.inspect(&name).await.unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
     }
 }
 
 #[tokio::test]
 async fn the_suggested_rules_open_the_keys_of_the_lock_and_not_those_of_others() {
-    let server = RedisServer::builder().user("ann", "secret", "&* +@all").start();
+    let server = RedisServer::builder()
+        .user("ann", "secret", "&* +@all")
+        .start();
     let redsync = client(&format!("redis://ann:secret@{}", server.address()), "");
-    for name in ["*", "a?b", "a[x]b", "a b", "a\nb", "a'b", "a\"b", "a\\b", "x allkeys", "{*}", "a\u{a0}ü"] {
+    for name in [
+        "*",
+        "a?b",
+        "a[x]b",
+        "a b",
+        "a\nb",
+        "a'b",
+        "a\"b",
+        "a\\b",
+        "x allkeys",
+        "{*}",
+        "a\u{a0}ü",
+    ] {
         server.command(&["ACL", "SETUSER", "ann", "resetkeys"]);
         let error = redsync.mutex(name).lock().await.unwrap_err().to_string();
         let advice = &error[error.find("ACL SETUSER").unwrap()..];
@@ -134,7 +224,20 @@ async fn the_suggested_rules_open_the_keys_of_the_lock_and_not_those_of_others()
 
         server.command(&advice.split_whitespace().collect::<Vec<_>>());
 
-        redsync.mutex(name).fenced().lock().await.expect(advice).unlock().await.unwrap();
-        assert!(redsync.inspect("axb").await.unwrap().nodes()[0].answer.is_err(), "{advice}");
+        redsync
+            .mutex(name)
+            .fenced()
+            .lock()
+            .await
+            .expect(advice)
+            .unlock()
+            .await
+            .unwrap();
+        assert!(
+            redsync.inspect("axb").await.unwrap().nodes()[0]
+                .answer
+                .is_err(),
+            "{advice}"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended, because a
-//! program would exit then.
+//! Guards that are dropped as their runtime ends. The servers are read as soon as it has ended,
+//! because a program would exit then.
 
 use std::sync::mpsc;
 use std::thread;
@@ -21,7 +21,11 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn runtimes() -> [Runtime; 2] {
     [
         Builder::new_current_thread().enable_all().build().unwrap(),
-        Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap(),
+        Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap(),
     ]
 }
 
@@ -31,7 +35,13 @@ fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
         let servers = servers(3);
 
         runtime.block_on(async {
-            let _guard = connect(&servers).await.mutex("name").fail_fast(false).lock().await.unwrap();
+            let _guard = connect(&servers)
+                .await
+                .mutex("name")
+                .fail_fast(false)
+                .lock()
+                .await
+                .unwrap();
         });
 
         assert_done_after(|| drop(runtime), || keys_on(&servers).is_empty());
@@ -42,15 +52,30 @@ fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
 fn the_end_of_main_waits_no_longer_than_its_releases_take() {
     let end = |runtime: Runtime| {
         let node = Scripted::new();
-        node.answers_after(&[Kind::Release], || tokio::time::sleep(Duration::from_millis(20)));
-        runtime.block_on(async { drop(Redsync::new(node).unwrap().mutex("name").lock().await.unwrap()) });
+        node.answers_after(&[Kind::Release], || {
+            tokio::time::sleep(Duration::from_millis(20))
+        });
+        runtime.block_on(async {
+            drop(
+                Redsync::new(node)
+                    .unwrap()
+                    .mutex("name")
+                    .lock()
+                    .await
+                    .unwrap(),
+            )
+        });
         let began = Stopwatch::start();
         drop(runtime);
         began.elapsed()
     };
     for flavour in 0..2 {
         // A busy machine only adds time.
-        let fastest = (0..10).flat_map(|_| runtimes().into_iter().nth(flavour)).map(end).min().unwrap();
+        let fastest = (0..10)
+            .flat_map(|_| runtimes().into_iter().nth(flavour))
+            .map(end)
+            .min()
+            .unwrap();
         assert!(fastest < END_WAIT, "{fastest:?}");
     }
 }
@@ -65,11 +90,19 @@ fn a_set_and_a_permit_dropped_at_the_end_of_main_are_released() {
         runtime.block_on(async {
             let redsync = connect_to(&server).await;
             let _set = redsync.lock_all(names).lock().await.unwrap();
-            let permits = redsync.semaphore("pool", 2).acquire().await.unwrap().into_guards();
+            let permits = redsync
+                .semaphore("pool", 2)
+                .acquire()
+                .await
+                .unwrap()
+                .into_guards();
             keys.extend(permits.iter().map(|guard| guard.name().to_string()));
         });
 
-        assert_done_after(|| drop(runtime), || !server.keys().iter().any(|key| keys.contains(key)));
+        assert_done_after(
+            || drop(runtime),
+            || !server.keys().iter().any(|key| keys.contains(key)),
+        );
     }
 }
 
@@ -79,7 +112,10 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
         let server = RedisServer::start();
 
         runtime.block_on(async {
-            let mutex = connect_to(&server).await.mutex("name").hold_at_least(MINUTE);
+            let mutex = connect_to(&server)
+                .await
+                .mutex("name")
+                .hold_at_least(MINUTE);
             let _guard = mutex.lock().await.unwrap();
         });
 
@@ -91,7 +127,10 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
 fn a_release_that_fails_just_before_the_end_is_sent_again() {
     for runtime in runtimes() {
         let node = Scripted::new();
-        let mutex = Redsync::new(node.clone()).unwrap().mutex("name").expiry(MINUTE);
+        let mutex = Redsync::new(node.clone())
+            .unwrap()
+            .mutex("name")
+            .expiry(MINUTE);
 
         runtime.block_on(async {
             node.disconnects(&[Kind::Release]);
@@ -114,26 +153,40 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
         let server = RedisServer::start();
         let guards = runtime.block_on(async {
             let names = (0..20).map(|number| number.to_string());
-            connect_to(&server).await.lock_all(names).expiry(MINUTE).lock().await.unwrap()
+            connect_to(&server)
+                .await
+                .lock_all(names)
+                .expiry(MINUTE)
+                .lock()
+                .await
+                .unwrap()
         });
         server.pause();
         let began = Stopwatch::start();
 
         drop((runtime, guards));
 
-        assert!(began.net() < Duration::from_secs(2), "{:?}", began.elapsed());
+        assert!(
+            began.net() < Duration::from_secs(2),
+            "{:?}",
+            began.elapsed()
+        );
     }
 }
 
-/// Starts work on a thread of `runtime` that outlasts its first lease. The result says whether it kept its
-/// lock.
+/// Starts work on a thread of `runtime` that outlasts its first lease. The result says whether it
+/// kept its lock.
 fn start_blocking_work(runtime: &Runtime, redsync: &Redsync) -> mpsc::Receiver<Result<(), String>> {
     let ((began, has_begun), (tell, told)) = (mpsc::channel(), mpsc::channel());
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3)).timeout_factor(0.25);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(3))
+        .timeout_factor(0.25);
     let work = move |lost: &LostSignal| {
         began.send(()).unwrap();
         thread::sleep(Duration::from_secs(5));
-        tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
+        tell.send(lost.check().map_err(|lost| lost.to_string()))
+            .unwrap();
     };
     runtime.spawn(async move { mutex.run_blocking(work).await });
     has_begun.recv().unwrap();
@@ -154,12 +207,19 @@ fn blocking_work_keeps_its_lock_while_its_runtime_ends() {
 fn blocking_work_keeps_its_lock_while_its_runtime_ends_and_an_earlier_one_is_stalled() {
     let (redsync, [stalled, ending]) = (Redsync::new(MemoryNode::new()).unwrap(), runtimes());
     let _first = stalled.block_on(async {
-        let guard = redsync.mutex("first").expiry(Duration::from_secs(3)).lock().await.unwrap();
+        let guard = redsync
+            .mutex("first")
+            .expiry(Duration::from_secs(3))
+            .lock()
+            .await
+            .unwrap();
         // Long enough for the renewal task to start in this runtime.
         tokio::time::sleep(Duration::from_millis(20)).await;
         guard
     });
-    let second = ending.block_on(redsync.mutex("second").expiry(RENEWED).lock()).unwrap();
+    let second = ending
+        .block_on(redsync.mutex("second").expiry(RENEWED).lock())
+        .unwrap();
     ending.spawn(second.lost());
     // The second runtime has taken over.
     await_renewals(&second);
@@ -174,14 +234,19 @@ fn blocking_work_keeps_its_lock_while_its_runtime_ends_and_an_earlier_one_is_sta
 fn blocking_work_keeps_no_guard_of_another_client_while_their_runtime_ends() {
     let runtime = Runtime::new().unwrap();
     let [working, other] = [(); 2].map(|()| Redsync::new(MemoryNode::new()).unwrap());
-    let forgotten = runtime.block_on(other.mutex("name").expiry(RENEWED).lock()).unwrap();
+    let forgotten = runtime
+        .block_on(other.mutex("name").expiry(RENEWED).lock())
+        .unwrap();
     await_renewals(&forgotten);
     let kept = start_blocking_work(&runtime, &working);
 
     // Waits for the work.
     drop(runtime);
 
-    assert_eq!((kept.recv().unwrap(), forgotten.is_valid()), (Ok(()), false));
+    assert_eq!(
+        (kept.recv().unwrap(), forgotten.is_valid()),
+        (Ok(()), false)
+    );
 }
 
 #[test]
@@ -195,13 +260,18 @@ fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run()
         began.send(()).unwrap();
         // Outlasts the first lease.
         thread::sleep(Duration::from_secs(4));
-        tell.send(lost.check().map_err(|lost| lost.to_string())).unwrap();
+        tell.send(lost.check().map_err(|lost| lost.to_string()))
+            .unwrap();
     };
     {
         // A memory node answers at the first poll. The runtime never runs a task.
         let _inside = runtime.enter();
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(std::pin::pin!(mutex.run_blocking(work)).poll(&mut context).is_pending());
+        assert!(
+            std::pin::pin!(mutex.run_blocking(work))
+                .poll(&mut context)
+                .is_pending()
+        );
     }
     has_begun.recv().unwrap();
 
@@ -213,7 +283,11 @@ fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run()
 #[tokio::test]
 async fn blocking_work_keeps_its_lock_through_a_shutdown_and_is_told_to_stop() {
     let clock = DrivenClock::new();
-    let redsync = Redsync::builder().urls("memory:").clock(clock.clone()).build().unwrap();
+    let redsync = Redsync::builder()
+        .urls("memory:")
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     let ((began, has_begun), (finish, may_finish)) = (oneshot::channel(), mpsc::channel::<()>());
     let mutex = redsync.mutex("name");
     let work = move |lost: &LostSignal| {
@@ -234,7 +308,10 @@ async fn blocking_work_keeps_its_lock_through_a_shutdown_and_is_told_to_stop() {
 
     assert!(redsync.inspect("name").await.unwrap().holder().is_some());
     drop(finish);
-    assert_contains(&task.await.unwrap().unwrap_err().to_string(), &["was lost", "shut down"]);
+    assert_contains(
+        &task.await.unwrap().unwrap_err().to_string(),
+        &["was lost", "shut down"],
+    );
 }
 
 #[test]
@@ -243,7 +320,9 @@ fn a_guard_is_renewed_by_a_runtime_that_has_only_used_its_client_before() {
         let (redsync, [helper, main]) = (Redsync::new(MemoryNode::new()).unwrap(), runtimes());
         main.block_on(redsync.check_nodes()).unwrap();
 
-        let guard = helper.block_on(redsync.mutex("name").expiry(RENEWED).lock()).unwrap();
+        let guard = helper
+            .block_on(redsync.mutex("name").expiry(RENEWED).lock())
+            .unwrap();
         let _idle = Some(helper).filter(|_| !helper_ends);
 
         await_renewals(&guard);
@@ -255,11 +334,22 @@ fn a_host_is_looked_up_and_a_password_is_read_while_the_blocking_pool_is_full() 
     let server = RedisServer::builder().password("sesame").start();
     let file = server.dir().join("password");
     std::fs::write(&file, "sesame").unwrap();
-    let runtime = Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    let runtime = Builder::new_current_thread()
+        .max_blocking_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let (_finish, may_finish) = mpsc::channel::<()>();
     runtime.spawn_blocking(move || may_finish.recv());
 
-    let url = format!("redis://localhost:{}?password_file={}", server.port(), file.display());
+    let url = format!(
+        "redis://localhost:{}?password_file={}",
+        server.port(),
+        file.display()
+    );
 
-    runtime.block_on(async { timeout(DEADLINE, Redsync::connect(&url)).await }).unwrap().unwrap();
+    runtime
+        .block_on(async { timeout(DEADLINE, Redsync::connect(&url)).await })
+        .unwrap()
+        .unwrap();
 }

@@ -1,5 +1,5 @@
-//! Waiters get the lock in order of arrival, across tasks, processes and nodes, even if their wall clocks are
-//! wrong.
+//! Waiters get the lock in order of arrival, across tasks, processes and nodes, even if their wall
+//! clocks are wrong.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -38,15 +38,21 @@ async fn processes_get_a_lock_in_order_of_arrival() {
         let holder = redsync.mutex(name).lock().await.unwrap();
         let mut came = Vec::new();
         for turn in 0..WAITERS {
-            // 7 and 16 have no common factor, so neighbours in the queue belong to different processes.
+            // 7 and 16 have no common factor, so neighbours in the queue belong to different
+            // processes.
             let number = run * WAITERS + turn;
-            workers.enter(turn * 7 % 16, Entry::new(number, name).holding_for(MILLISECOND));
+            workers.enter(
+                turn * 7 % 16,
+                Entry::new(number, name).holding_for(MILLISECOND),
+            );
             came.push(number);
             // The claim holds for waiters that arrive this far apart.
             thread::sleep(5 * MILLISECOND);
         }
         // A worker may stall between its ticket and its request.
-        wait_until("every waiter is in the queue", DEADLINE, || server.waiting(name) == WAITERS);
+        wait_until("every waiter is in the queue", DEADLINE, || {
+            server.waiting(name) == WAITERS
+        });
         holder.unlock().await.unwrap();
         workers.all_freed(WAITERS, DEADLINE);
         let order_of_holders = workers.order(What::Held);
@@ -62,7 +68,11 @@ async fn processes_get_a_lock_in_order_of_arrival() {
         }
         workers.log.clear();
     }
-    assert!(wrong.is_empty(), "{} of {RUNS} runs were out of order: {wrong:?}", wrong.len());
+    assert!(
+        wrong.is_empty(),
+        "{} of {RUNS} runs were out of order: {wrong:?}",
+        wrong.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,19 +84,23 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
     let mut workers = Fleet::start(8, &nodes);
     let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     let (mut holder, mut divider) = (Some(holder), None);
-    // Others may overtake a worker that stalls between its ticket and its request. So each half of the
-    // waiters is complete before its first one gets the lock, and a waiter of this process divides the
-    // halves.
+    // Others may overtake a worker that stalls between its ticket and its request. So each half of
+    // the waiters is complete before its first one gets the lock, and a waiter of this process
+    // divides the halves.
     let await_queue = |waiters: usize| {
         wait_until("the waiters are in the queue", DEADLINE, || {
-            nodes.iter().filter(|node| node.waiting("name") == waiters).count() >= 2
+            nodes
+                .iter()
+                .filter(|node| node.waiting("name") == waiters)
+                .count()
+                >= 2
         });
     };
     for number in 0..WAITERS {
         let entry = Entry::new(number, "name").holding_for(MILLISECOND * random.random_range(0..4));
         workers.enter(random.random_range(0..8), entry);
-        // Random arrivals: some in bursts, some after a pause. In the second half, other waiters get the lock
-        // meanwhile.
+        // Random arrivals: some in bursts, some after a pause. In the second half, other waiters
+        // get the lock meanwhile.
         if random.random_bool(0.7) {
             thread::sleep(Duration::from_micros(random.random_range(0..15_000)));
         }
@@ -100,8 +114,10 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
             holder.take().unwrap().unlock().await.unwrap();
         }
     }
-    let divider =
-        timeout(DEADLINE, divider.unwrap()).await.expect("the first half has had the lock").unwrap();
+    let divider = timeout(DEADLINE, divider.unwrap())
+        .await
+        .expect("the first half has had the lock")
+        .unwrap();
     await_queue(WAITERS / 2);
     divider.unlock().await.unwrap();
     workers.all_freed(WAITERS, 2 * DEADLINE);
@@ -115,10 +131,14 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
             }
         }
     }
-    assert!(worst <= 50 * MILLISECOND, "a waiter that came {worst:?} later got the lock first; seed {seed}");
+    assert!(
+        worst <= 50 * MILLISECOND,
+        "a waiter that came {worst:?} later got the lock first; seed {seed}"
+    );
 }
 
-/// Returns the memory and the requests per waiter, for `waiters` tasks of one process that wait for one lock.
+/// Returns the memory and the requests per waiter, for `waiters` tasks of one process that wait for
+/// one lock.
 async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
     let fleet = servers(1);
     let server = &fleet[0];
@@ -133,7 +153,9 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
     for number in 0..waiters {
         workers.start_wait(0, Entry::new(number, "name"));
     }
-    workers.receive_until("every task waits", DEADLINE, |log| of(log, What::Entered).count() == waiters);
+    workers.receive_until("every task waits", DEADLINE, |log| {
+        of(log, What::Entered).count() == waiters
+    });
     redsync_testkit::wait_until("every waiter is in the queue", DEADLINE, || {
         server.waiting("name") == waiters
     });
@@ -159,17 +181,29 @@ async fn a_thousand_tasks_get_a_lock_in_order_at_a_constant_cost_for_each() {
     let (_, few) = cost_of_each_waiter(100).await;
     let (memory, many) = cost_of_each_waiter(1_000).await;
     // Before Redis 6.2.7, a write checks each script that may grant.
-    let is_old = RedisServer::start().info("server").contains("redis_version:6.");
-    assert!(many <= if is_old { 5.0 } else { 4.0 }, "{many:.2} requests for each hand-over");
-    assert!(many <= few * 1.5, "{few:.2} requests for each of 100, {many:.2} for each of 1,000");
+    let is_old = RedisServer::start()
+        .info("server")
+        .contains("redis_version:6.");
+    assert!(
+        many <= if is_old { 5.0 } else { 4.0 },
+        "{many:.2} requests for each hand-over"
+    );
+    assert!(
+        many <= few * 1.5,
+        "{few:.2} requests for each of 100, {many:.2} for each of 1,000"
+    );
     assert!(memory < 32 * 1024, "{memory} bytes for each waiter");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_memory_nodes_tasks_get_a_lock_in_order_of_arrival() {
     for nodes in [1, 3] {
-        let nodes: Vec<Arc<dyn Node>> = (0..nodes).map(|_| Arc::new(MemoryNode::new()) as _).collect();
-        let clients: Vec<Redsync> = (0..16).map(|_| Redsync::new(nodes.clone()).unwrap()).collect();
+        let nodes: Vec<Arc<dyn Node>> = (0..nodes)
+            .map(|_| Arc::new(MemoryNode::new()) as _)
+            .collect();
+        let clients: Vec<Redsync> = (0..16)
+            .map(|_| Redsync::new(nodes.clone()).unwrap())
+            .collect();
         let order = order_of_holders(&clients, "name", 5 * MILLISECOND).await;
         assert_eq!(order, (0..clients.len()).collect::<Vec<_>>());
     }
@@ -187,7 +221,9 @@ impl Clock for WrongClock {
     }
 
     fn wall_micros(&self) -> u64 {
-        SystemClock.wall_micros().saturating_add_signed(self.by_micros)
+        SystemClock
+            .wall_micros()
+            .saturating_add_signed(self.by_micros)
     }
 
     fn sleep_until(&self, deadline: redsync::clock::Instant) -> Sleep {
@@ -199,7 +235,9 @@ impl Clock for WrongClock {
 async fn with_clocks(nodes: &[RedisServer], wrong_by: &[i64]) -> Vec<Redsync> {
     let mut clients = Vec::new();
     for &by_micros in wrong_by {
-        let builder = Redsync::builder().restart_guard(false).clock(WrongClock { by_micros });
+        let builder = Redsync::builder()
+            .restart_guard(false)
+            .clock(WrongClock { by_micros });
         let builder = builder.urls(nodes.iter().map(RedisServer::url));
         let client = builder.build().unwrap();
         client.check_nodes().await.unwrap();
@@ -208,9 +246,15 @@ async fn with_clocks(nodes: &[RedisServer], wrong_by: &[i64]) -> Vec<Redsync> {
     clients
 }
 
-/// Lets the clients wait in turn, `apart` from each other. Returns the order in which they get the lock.
+/// Lets the clients wait in turn, `apart` from each other. Returns the order in which they get the
+/// lock.
 async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> Vec<usize> {
-    let holder = clients[0].mutex(name).fail_fast(false).lock().await.unwrap();
+    let holder = clients[0]
+        .mutex(name)
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap();
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut waits = Vec::new();
     for (number, client) in clients.iter().enumerate() {
@@ -219,7 +263,9 @@ async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> V
         waits.push(tokio::spawn(async move {
             let mut locking = pin!(mutex.lock());
             // The first poll draws the ticket.
-            assert!(poll_fn(|context| Poll::Ready(locking.as_mut().poll(context).is_pending())).await);
+            assert!(
+                poll_fn(|context| Poll::Ready(locking.as_mut().poll(context).is_pending())).await
+            );
             arrives.send(()).unwrap();
             let guard = locking.await.unwrap();
             order.lock().unwrap().push(number);
@@ -231,7 +277,10 @@ async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> V
     }
     holder.unlock().await.unwrap();
     for wait in waits {
-        timeout(DEADLINE, wait).await.expect("every waiter gets the lock").unwrap();
+        timeout(DEADLINE, wait)
+            .await
+            .expect("every waiter gets the lock")
+            .unwrap();
     }
     order.lock().unwrap().clone()
 }
@@ -240,20 +289,33 @@ async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> V
 async fn wall_clocks_an_hour_off_do_not_change_the_order() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
-        let wrong_by = [0, -HOUR_MICROS, 0, HOUR_MICROS, 0, -HOUR_MICROS, HOUR_MICROS, 0];
+        let wrong_by = [
+            0,
+            -HOUR_MICROS,
+            0,
+            HOUR_MICROS,
+            0,
+            -HOUR_MICROS,
+            HOUR_MICROS,
+            0,
+        ];
         let mut clients = with_clocks(&servers, &wrong_by).await;
         let in_order: Vec<usize> = (0..wrong_by.len()).collect();
-        // In its first wait, a client corrects its ticket by the nodes' clocks. Later it draws corrected
-        // ones.
+        // In its first wait, a client corrects its ticket by the nodes' clocks. Later it draws
+        // corrected ones.
         for round in 0..4 {
-            // A correction is as exact as a round trip is short, and a busy machine makes that long.
+            // A correction is as exact as a round trip is short, and a busy machine makes that
+            // long.
             let mut apart = 5 * MILLISECOND;
             while order_of_holders(&clients, &format!("round-{round}"), apart).await != in_order {
                 if round == 0 {
                     clients = with_clocks(&servers, &wrong_by).await;
                 }
                 apart *= 2;
-                assert!(apart < Duration::from_secs(1), "round {round}, {nodes} nodes");
+                assert!(
+                    apart < Duration::from_secs(1),
+                    "round {round}, {nodes} nodes"
+                );
             }
         }
     }
@@ -268,7 +330,11 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
         let shares: Vec<Arc<AtomicUsize>> = clients.iter().map(|_| Arc::default()).collect();
         let mut tasks = Vec::new();
         for (client, share) in clients.iter().zip(&shares) {
-            let (mutex, share, is_over) = (client.mutex("name"), Arc::clone(share), Arc::clone(&is_over));
+            let (mutex, share, is_over) = (
+                client.mutex("name"),
+                Arc::clone(share),
+                Arc::clone(&is_over),
+            );
             tasks.push(tokio::spawn(async move {
                 while !is_over.load(Ordering::Relaxed) {
                     let guard = mutex.lock().await.unwrap();
@@ -278,13 +344,20 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
                 }
             }));
         }
-        // A client that stalls outside the queue misses turns. More turns even that out, but not an unfair
-        // order.
+        // A client that stalls outside the queue misses turns. More turns even that out, but not an
+        // unfair order.
         let began = Stopwatch::start();
         let shares = loop {
-            let shares: Vec<usize> = shares.iter().map(|share| share.load(Ordering::Relaxed)).collect();
+            let shares: Vec<usize> = shares
+                .iter()
+                .map(|share| share.load(Ordering::Relaxed))
+                .collect();
             let fair = shares.iter().sum::<usize>() / shares.len();
-            if fair >= 40 && shares.iter().all(|&share| share * 10 >= fair * 8 && share * 10 <= fair * 12) {
+            if fair >= 40
+                && shares
+                    .iter()
+                    .all(|&share| share * 10 >= fair * 8 && share * 10 <= fair * 12)
+            {
                 break shares;
             }
             assert!(began.net() < 3 * DEADLINE, "{nodes} nodes: {shares:?}");
@@ -293,7 +366,10 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
         };
         is_over.store(true, Ordering::Relaxed);
         for task in tasks {
-            timeout(DEADLINE, task).await.expect("every waiter gets the lock").unwrap();
+            timeout(DEADLINE, task)
+                .await
+                .expect("every waiter gets the lock")
+                .unwrap();
         }
         println!(
             "{nodes} nodes: {shares:?}; the second client's clock is an hour ahead, the last one's an hour behind"

@@ -1,7 +1,7 @@
 //! A majority decides, whichever nodes it consists of. Keys of other holders stay unchanged.
 //!
-//! Each test runs with every set of blocked nodes, for one to five nodes. A node is blocked if another
-//! holder's key has the lock's name.
+//! Each test runs with every set of blocked nodes, for one to five nodes. A node is blocked if
+//! another holder's key has the lock's name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,18 +33,26 @@ impl Arrangement<'_> {
     }
 
     fn keys_of_others(&self) -> Vec<(usize, String)> {
-        self.blocked.iter().map(|&node| (node, self.name.clone())).collect()
+        self.blocked
+            .iter()
+            .map(|&node| (node, self.name.clone()))
+            .collect()
     }
 }
 
 impl fmt::Display for Arrangement<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} nodes, blocked: {:?}", self.servers.len(), self.blocked)
+        write!(
+            f,
+            "{} nodes, blocked: {:?}",
+            self.servers.len(),
+            self.blocked
+        )
     }
 }
 
-/// Runs `claim` with every set of blocked nodes, for one to five nodes. `claim` receives the result of
-/// `lock`.
+/// Runs `claim` with every set of blocked nodes, for one to five nodes. `claim` receives the result
+/// of `lock`.
 async fn for_every_mask(claim: impl AsyncFn(&Arrangement<'_>, Result<Guard, Error>)) {
     let servers = servers(5);
     for nodes in 1..=5 {
@@ -59,7 +67,12 @@ async fn for_every_mask(claim: impl AsyncFn(&Arrangement<'_>, Result<Guard, Erro
             }
             // Waits for all answers, so that the error names every blocked node.
             let mutex = redsync.mutex(&name).wait(Wait::tries(1)).fail_fast(false);
-            let arrangement = Arrangement { servers, blocked, name, mutex };
+            let arrangement = Arrangement {
+                servers,
+                blocked,
+                name,
+                mutex,
+            };
             let locked = arrangement.mutex.lock().await;
             claim(&arrangement, locked).await;
         }
@@ -69,7 +82,11 @@ async fn for_every_mask(claim: impl AsyncFn(&Arrangement<'_>, Result<Guard, Erro
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_succeeds_exactly_if_a_majority_is_free() {
     for_every_mask(async |arrangement, locked| {
-        assert_eq!(locked.is_ok(), arrangement.is_majority_free(), "{arrangement}");
+        assert_eq!(
+            locked.is_ok(),
+            arrangement.is_majority_free(),
+            "{arrangement}"
+        );
     })
     .await;
 }
@@ -81,7 +98,11 @@ async fn try_lock_succeeds_exactly_if_a_majority_is_free() {
             guard.unlock().await.unwrap();
         }
         let tried = arrangement.mutex.try_lock().await.unwrap();
-        assert_eq!(tried.is_some(), arrangement.is_majority_free(), "{arrangement}");
+        assert_eq!(
+            tried.is_some(),
+            arrangement.is_majority_free(),
+            "{arrangement}"
+        );
     })
     .await;
 }
@@ -102,8 +123,11 @@ async fn a_lock_has_a_key_on_every_free_node() {
     for_every_mask(async |arrangement, locked| {
         if let Ok(guard) = locked {
             for (node, server) in arrangement.servers.iter().enumerate() {
-                let expected =
-                    if arrangement.blocked.contains(&node) { OTHER_HOLDER } else { guard.token().as_str() };
+                let expected = if arrangement.blocked.contains(&node) {
+                    OTHER_HOLDER
+                } else {
+                    guard.token().as_str()
+                };
                 let value = server.get(&arrangement.name);
                 assert_eq!(value.as_deref(), Some(expected), "{arrangement}");
             }
@@ -157,7 +181,9 @@ async fn keys_of_other_holders_keep_their_value_and_their_time() {
         drop(locked);
         let times = || -> Vec<i64> {
             let blocked = arrangement.blocked.iter();
-            blocked.map(|&node| arrangement.servers[node].pttl(&arrangement.name)).collect()
+            blocked
+                .map(|&node| arrangement.servers[node].pttl(&arrangement.name))
+                .collect()
         };
         let (began, before) = (Instant::now(), times());
 
@@ -169,7 +195,10 @@ async fn keys_of_other_holders_keep_their_value_and_their_time() {
         let after = times();
         let elapsed = i64::try_from(began.elapsed().as_millis()).unwrap();
         for (before, after) in before.into_iter().zip(after) {
-            assert!(after <= before, "{arrangement}: {before} ms became {after} ms");
+            assert!(
+                after <= before,
+                "{arrangement}: {before} ms became {after} ms"
+            );
             assert!(
                 after >= before - elapsed - SLACK,
                 "{arrangement}: {before} ms became {after} ms in {elapsed} ms"
@@ -216,8 +245,13 @@ async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     let servers = servers(2);
     let (first, second) = (&servers[0], &servers[1]);
     let both = Arc::new(Barrier::new(2));
-    let over =
-        |nodes: [Arc<dyn Node>; 2]| Redsync::builder().restart_guard(false).nodes(nodes).build().unwrap();
+    let over = |nodes: [Arc<dyn Node>; 2]| {
+        Redsync::builder()
+            .restart_guard(false)
+            .nodes(nodes)
+            .build()
+            .unwrap()
+    };
     let ann = over([direct(first), after_the_rival(second, &both)]);
     let bob = over([after_the_rival(first, &both), direct(second)]);
     let (ann, bob) = (ann.mutex("name"), bob.mutex("name"));
@@ -228,7 +262,9 @@ async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     assert_eq!(winners.len(), 1);
     drop(winners);
     assert!(took < Duration::from_secs(2), "{took:?}");
-    wait_until("both clients have released their leases", DEADLINE, || keys_on(&servers).is_empty());
+    wait_until("both clients have released their leases", DEADLINE, || {
+        keys_on(&servers).is_empty()
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,7 +275,11 @@ async fn two_rivals_for_two_nodes_get_the_lock_in_turn() {
         let name = format!("round {round}");
         let turn = async |redsync: &Redsync| {
             let mutex = redsync.mutex(&name);
-            let mutex = if round % 2 == 0 { mutex } else { mutex.wait(Wait::tries(32)) };
+            let mutex = if round % 2 == 0 {
+                mutex
+            } else {
+                mutex.wait(Wait::tries(32))
+            };
             mutex.lock().await.unwrap().unlock().await.unwrap();
         };
 
@@ -254,8 +294,8 @@ fn direct(server: &RedisServer) -> Arc<dyn Node> {
     Arc::new(RedisNode::open(&server.url()).unwrap())
 }
 
-/// Returns a node on which the rival asks first. It gives its first answer once the rival has been refused on
-/// its other node.
+/// Returns a node on which the rival asks first. It gives its first answer once the rival has been
+/// refused on its other node.
 fn after_the_rival(server: &RedisServer, both_are_refused: &Arc<Barrier>) -> Arc<dyn Node> {
     let node = Scripted::around(RedisNode::open(&server.url()).unwrap(), SystemClock);
     let shared = (Arc::clone(&node.direct), Arc::clone(both_are_refused));

@@ -22,10 +22,18 @@ async fn one_release_lets_all_waiting_readers_in() {
         let servers = servers(nodes);
         let (ours, theirs) = (connect(&servers).await, connect(&servers).await);
         // A node that the writer misses would grant the readers leases, and no places.
-        let writer = ours.rw_mutex("name").write().fail_fast(false).lock().await.unwrap();
+        let writer = ours
+            .rw_mutex("name")
+            .write()
+            .fail_fast(false)
+            .lock()
+            .await
+            .unwrap();
         let (all, mut readers) = (Arc::new(Barrier::new(READERS)), JoinSet::new());
         for number in 0..READERS {
-            let mutex = if number % 2 == 0 { &ours } else { &theirs }.rw_mutex("name").read();
+            let mutex = if number % 2 == 0 { &ours } else { &theirs }
+                .rw_mutex("name")
+                .read();
             let all = Arc::clone(&all);
             readers.spawn(async move {
                 let guard = mutex.lock().await.unwrap();
@@ -35,15 +43,27 @@ async fn one_release_lets_all_waiting_readers_in() {
             });
         }
         wait_until("all readers wait", DEADLINE, || {
-            servers.iter().all(|server| server.waiting("name") == READERS)
+            servers
+                .iter()
+                .all(|server| server.waiting("name") == READERS)
         });
 
         writer.unlock().await.unwrap();
 
-        timeout(DEADLINE, readers.join_all()).await.expect("all readers hold the lock at once");
+        timeout(DEADLINE, readers.join_all())
+            .await
+            .expect("all readers hold the lock at once");
         // Each release returns at a majority, and not all at the same one.
         assert!(ours.drain(DEADLINE).await && theirs.drain(DEADLINE).await);
-        assert!(ours.rw_mutex("name").write().try_lock().await.unwrap().is_some(), "no reader is left");
+        assert!(
+            ours.rw_mutex("name")
+                .write()
+                .try_lock()
+                .await
+                .unwrap()
+                .is_some(),
+            "no reader is left"
+        );
     }
 }
 
@@ -55,19 +75,31 @@ async fn readers_of_later_versions_hold_a_lock_together() {
     let writer = redsync.rw_mutex("name").write().lock().await.unwrap();
     let (both, mut readers) = (Arc::new(Barrier::new(2)), JoinSet::new());
     for letters in ["rsx", "Qs"] {
-        let token = move || format!("{:040x}.0ms6emw7y{letters}@later", rand::rng().random::<u128>());
-        let (mutex, both) = (redsync.rw_mutex("name").read().token_fn(token), Arc::clone(&both));
+        let token = move || {
+            format!(
+                "{:040x}.0ms6emw7y{letters}@later",
+                rand::rng().random::<u128>()
+            )
+        };
+        let (mutex, both) = (
+            redsync.rw_mutex("name").read().token_fn(token),
+            Arc::clone(&both),
+        );
         readers.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             both.wait().await;
             guard.unlock().await.unwrap();
         });
     }
-    wait_until("both readers wait", DEADLINE, || server.waiting("name") == 2);
+    wait_until("both readers wait", DEADLINE, || {
+        server.waiting("name") == 2
+    });
 
     writer.unlock().await.unwrap();
 
-    timeout(DEADLINE, readers.join_all()).await.expect("both readers hold the lock at once");
+    timeout(DEADLINE, readers.join_all())
+        .await
+        .expect("both readers hold the lock at once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,7 +117,10 @@ async fn a_cluster_hands_a_lock_over_to_readers() {
             assert!(Instant::now() < end, "the reader waits");
         }
         writer.unlock().await.unwrap();
-        let reader = timeout(DEADLINE, reader).await.expect("the reader is next").unwrap();
+        let reader = timeout(DEADLINE, reader)
+            .await
+            .expect("the reader is next")
+            .unwrap();
         let other = lock.read().lock().await.unwrap();
         reader.extend().await.unwrap();
         reader.unlock().await.unwrap();
@@ -108,17 +143,33 @@ async fn a_writer_waits_only_for_the_readers_before_it() {
         });
         let (write, read) = (lock.write(), lock.read());
         let writer = tokio::spawn(async move { write.lock().await.unwrap() });
-        wait_until("the writer waits", DEADLINE, || servers.iter().all(|it| it.waiting("name") == 1));
+        wait_until("the writer waits", DEADLINE, || {
+            servers.iter().all(|it| it.waiting("name") == 1)
+        });
 
-        assert!(lock.read().try_lock().await.unwrap().is_none(), "a reader passed a waiting writer");
+        assert!(
+            lock.read().try_lock().await.unwrap().is_none(),
+            "a reader passed a waiting writer"
+        );
         let late = tokio::spawn(async move { read.lock().await.unwrap() });
-        wait_until("a reader waits", DEADLINE, || servers.iter().all(|it| it.waiting("name") == 2));
+        wait_until("a reader waits", DEADLINE, || {
+            servers.iter().all(|it| it.waiting("name") == 2)
+        });
         first.unlock().await.unwrap();
 
-        let writer = timeout(DEADLINE, writer).await.expect("the writer is next").unwrap();
+        let writer = timeout(DEADLINE, writer)
+            .await
+            .expect("the writer is next")
+            .unwrap();
         assert!(!late.is_finished(), "the reader is beside the writer");
         writer.unlock().await.unwrap();
-        timeout(DEADLINE, late).await.expect("the reader is next").unwrap().unlock().await.unwrap();
+        timeout(DEADLINE, late)
+            .await
+            .expect("the reader is next")
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 
@@ -142,7 +193,12 @@ async fn a_writer_among_a_stream_of_readers_gets_the_lock() {
     wait_until("somebody reads", DEADLINE, || server.get("name").is_some());
     for _ in 0..10 {
         let writer = timeout(DEADLINE, redsync.rw_mutex("name").write().lock()).await;
-        writer.expect("readers do not starve writers").unwrap().unlock().await.unwrap();
+        writer
+            .expect("readers do not starve writers")
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 
@@ -154,8 +210,20 @@ async fn a_dead_reader_costs_its_own_expiry() {
     let lock = redsync.rw_mutex("name");
     let died = Instant::now();
     // Nobody renews or releases it.
-    lock.read().expiry(EXPIRY).timeout_factor(0.25).renew(false).lock().await.unwrap().into_lease();
-    let other = lock.read().expiry(Duration::from_secs(3_600)).lock().await.unwrap();
+    lock.read()
+        .expiry(EXPIRY)
+        .timeout_factor(0.25)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
+    let other = lock
+        .read()
+        .expiry(Duration::from_secs(3_600))
+        .lock()
+        .await
+        .unwrap();
     // It renews its place too rarely to see by itself that the lease got shorter.
     let write = lock.write().expiry(Duration::from_secs(3_600));
     let writer = tokio::spawn(async move { (write.lock().await.unwrap(), Instant::now()) });
@@ -163,8 +231,15 @@ async fn a_dead_reader_costs_its_own_expiry() {
 
     other.unlock().await.unwrap();
 
-    let (_writer, held) = timeout(DEADLINE, writer).await.expect("the dead reader's lease ends").unwrap();
-    assert!(held - died >= EXPIRY, "the writer held beside a reader after {:?}", held - died);
+    let (_writer, held) = timeout(DEADLINE, writer)
+        .await
+        .expect("the dead reader's lease ends")
+        .unwrap();
+    assert!(
+        held - died >= EXPIRY,
+        "the writer held beside a reader after {:?}",
+        held - died
+    );
 }
 
 #[tokio::test]
@@ -175,15 +250,29 @@ async fn a_reader_has_a_larger_fence_than_writers_before_and_a_smaller_one_than_
         let mut last = Fence::MIN;
         for _ in 0..5 {
             let writer = ours.rw_mutex("name").write().fenced().lock().await.unwrap();
-            assert!(last < writer.fence(), "the writer's {} is not above {last}", writer.fence());
+            assert!(
+                last < writer.fence(),
+                "the writer's {} is not above {last}",
+                writer.fence()
+            );
             last = writer.fence();
             writer.unlock().await.unwrap();
             // A reader without a fence leaves the former writer's counter as it is.
             let unfenced = theirs.rw_mutex("name").read().lock().await.unwrap();
             let mut readers = Vec::new();
             for redsync in [&ours, &theirs] {
-                let reader = redsync.rw_mutex("name").read().fenced().lock().await.unwrap();
-                assert!(last < reader.fence(), "the reader's {} is not above {last}", reader.fence());
+                let reader = redsync
+                    .rw_mutex("name")
+                    .read()
+                    .fenced()
+                    .lock()
+                    .await
+                    .unwrap();
+                assert!(
+                    last < reader.fence(),
+                    "the reader's {} is not above {last}",
+                    reader.fence()
+                );
                 readers.push(reader);
             }
             last = readers.iter().map(Guard::fence).max().unwrap();
@@ -200,8 +289,15 @@ async fn readers_exclude_programs_that_use_other_libraries_and_are_excluded_by_t
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let lock = redsync.rw_mutex("name");
-    let takes = || !server.command(&["SET", "name", "foreign", "NX", "PX", "60000"]).is_nil();
-    let (one, other) = (lock.read().lock().await.unwrap(), lock.read().lock().await.unwrap());
+    let takes = || {
+        !server
+            .command(&["SET", "name", "foreign", "NX", "PX", "60000"])
+            .is_nil()
+    };
+    let (one, other) = (
+        lock.read().lock().await.unwrap(),
+        lock.read().lock().await.unwrap(),
+    );
     assert!(!takes(), "two read");
     one.unlock().await.unwrap();
     assert!(!takes(), "one reads");
@@ -219,8 +315,14 @@ async fn an_operator_ends_the_leases_of_all_readers() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let lock = redsync.rw_mutex("name");
-    let mutex = lock.read().expiry(Duration::from_secs(2)).timeout_factor(0.25);
-    let readers = [mutex.fenced().lock().await.unwrap().into(), mutex_of(&redsync).lock().await.unwrap()];
+    let mutex = lock
+        .read()
+        .expiry(Duration::from_secs(2))
+        .timeout_factor(0.25);
+    let readers = [
+        mutex.fenced().lock().await.unwrap().into(),
+        mutex_of(&redsync).lock().await.unwrap(),
+    ];
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     assert_eq!(holder.to_string(), "readers");
 
@@ -230,13 +332,19 @@ async fn an_operator_ends_the_leases_of_all_readers() {
     assert!(Some(writer.fence()) >= stale);
     for reader in readers {
         let reader: Guard = reader;
-        timeout(DEADLINE, reader.lost()).await.expect("its next renewal fails");
+        timeout(DEADLINE, reader.lost())
+            .await
+            .expect("its next renewal fails");
     }
     assert!(writer.is_valid());
 }
 
 fn mutex_of(redsync: &Redsync) -> redsync::Mutex {
-    redsync.rw_mutex("name").read().expiry(Duration::from_secs(2)).timeout_factor(0.25)
+    redsync
+        .rw_mutex("name")
+        .read()
+        .expiry(Duration::from_secs(2))
+        .timeout_factor(0.25)
 }
 
 #[tokio::test]
@@ -254,12 +362,22 @@ async fn a_lease_and_its_mutex_must_both_share_or_neither() {
     let token_fn = move || text.clone();
     let refused = lock.write().token_fn(token_fn).lock().await.unwrap_err();
     assert!(matches!(refused, Error::InvalidOption(_)), "{refused}");
-    let refused = lock.read().token_fn(|| "mine".into()).lock().await.unwrap_err();
+    let refused = lock
+        .read()
+        .token_fn(|| "mine".into())
+        .lock()
+        .await
+        .unwrap_err();
     assert!(matches!(refused, Error::InvalidOption(_)), "{refused}");
 
     // What nodes name as the holder is no reader's token.
     let common = redsync::Token::READERS;
-    let refused = lock.write().token_fn(|| common.into()).lock().await.unwrap_err();
+    let refused = lock
+        .write()
+        .token_fn(|| common.into())
+        .lock()
+        .await
+        .unwrap_err();
     assert_contains(&refused.to_string(), &["all readers"]);
     let refused = redsync::Lease::from_parts("name", common, Duration::from_secs(8)).unwrap_err();
     assert_contains(&refused.to_string(), &["all readers"]);
@@ -289,8 +407,18 @@ async fn processes_of_one_machine_read_together_and_write_alone() {
 
     writer.unlock().await.unwrap();
 
-    timeout(DEADLINE, readers.join_all()).await.expect("both hold the lock at once");
-    assert!(theirs.rw_mutex("name").write().try_lock().await.unwrap().is_some());
+    timeout(DEADLINE, readers.join_all())
+        .await
+        .expect("both hold the lock at once");
+    assert!(
+        theirs
+            .rw_mutex("name")
+            .write()
+            .try_lock()
+            .await
+            .unwrap()
+            .is_some()
+    );
 }
 
 /// When a guard was valid.
@@ -301,8 +429,8 @@ struct Held {
     until: Instant,
 }
 
-/// Many tasks read and write for `REDSYNC_HISTORY_SECONDS`, 3 by default, while a node restarts without its
-/// data.
+/// Many tasks read and write for `REDSYNC_HISTORY_SECONDS`, 3 by default, while a node restarts
+/// without its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_writer_holds_beside_anybody() {
     // So few that some find the lock free, and some wait.
@@ -314,20 +442,26 @@ async fn no_writer_holds_beside_anybody() {
         println!("{nodes} nodes, REDSYNC_SEED={seed}");
         let servers = servers(nodes);
         let redsync: Vec<Redsync> = (0..3).map(|_| guarded(&servers)).collect();
-        let (history, end) =
-            (Arc::new(Mutex::new(Vec::new())), Instant::now() + Duration::from_secs(seconds));
+        let (history, end) = (
+            Arc::new(Mutex::new(Vec::new())),
+            Instant::now() + Duration::from_secs(seconds),
+        );
         let (turn, mut tasks) = (Arc::new(AtomicU64::new(seed * 1_000)), JoinSet::new());
         for number in 0..TASKS {
             let lock = redsync[number as usize % redsync.len()].rw_mutex("name");
             let (history, turn) = (Arc::clone(&history), Arc::clone(&turn));
             tasks.spawn(async move {
                 // A busy machine needs more time for enough turns.
-                while Instant::now() < end || (!is_enough(&history) && Instant::now() < end + DEADLINE) {
+                while Instant::now() < end
+                    || (!is_enough(&history) && Instant::now() < end + DEADLINE)
+                {
                     let mut random = random(turn.fetch_add(1, Ordering::Relaxed));
                     let writes = random.random_range(0..4) == 0;
+                    let mutex = if writes { lock.write() } else { lock.read() }
+                        .expiry(EXPIRY)
+                        .timeout_factor(0.25);
                     let mutex =
-                        if writes { lock.write() } else { lock.read() }.expiry(EXPIRY).timeout_factor(0.25);
-                    let mutex = mutex.wait(end.saturating_duration_since(Instant::now()) + EXPIRY * 2);
+                        mutex.wait(end.saturating_duration_since(Instant::now()) + EXPIRY * 2);
                     let hold = Duration::from_micros(random.random_range(0..3_000));
                     sleep(Duration::from_micros(random.random_range(0..6_000))).await;
                     let locked = match random.random_range(0..2) {
@@ -349,7 +483,11 @@ async fn no_writer_holds_beside_anybody() {
                         }
                         until = now;
                     }
-                    history.lock().unwrap().push(Held { writes, from, until });
+                    history.lock().unwrap().push(Held {
+                        writes,
+                        from,
+                        until,
+                    });
                     let _ = guard.unlock().await;
                 }
             });
@@ -361,20 +499,35 @@ async fn no_writer_holds_beside_anybody() {
             servers[0].restart();
             sleep(EXPIRY * 2).await;
         }
-        timeout(DEADLINE * 3, tasks.join_all()).await.expect("everybody gets the lock, or gives up");
+        timeout(DEADLINE * 3, tasks.join_all())
+            .await
+            .expect("everybody gets the lock, or gives up");
 
         let has_enough = is_enough(&history);
         let mut history = history.lock().unwrap().clone();
         history.sort_by_key(|held| held.from);
         let writers = history.iter().filter(|held| held.writes).count();
-        println!("{} held the lock, {writers} of them to write", history.len());
+        println!(
+            "{} held the lock, {writers} of them to write",
+            history.len()
+        );
         assert!(has_enough, "{writers} writers of {} are few", history.len());
         let (mut writer, mut reader): (Option<Held>, Option<Held>) = (None, None);
         for held in history {
             let beside = [writer, reader.filter(|_| held.writes)];
-            let beside = beside.into_iter().flatten().find(|former| former.until > held.from);
-            assert!(beside.is_none(), "REDSYNC_SEED={seed}: {held:?} is beside {beside:?}");
-            let last = if held.writes { &mut writer } else { &mut reader };
+            let beside = beside
+                .into_iter()
+                .flatten()
+                .find(|former| former.until > held.from);
+            assert!(
+                beside.is_none(),
+                "REDSYNC_SEED={seed}: {held:?} is beside {beside:?}"
+            );
+            let last = if held.writes {
+                &mut writer
+            } else {
+                &mut reader
+            };
             if last.is_none_or(|last| last.until < held.until) {
                 *last = Some(held);
             }
@@ -395,5 +548,8 @@ fn random(seed: u64) -> impl rand::Rng {
 /// Connects with the restart guard, which protects from a node that lost its data.
 fn guarded(servers: &[RedisServer]) -> Redsync {
     let builder = Redsync::builder().restart_guard(true);
-    builder.urls(servers.iter().map(RedisServer::url)).build().unwrap()
+    builder
+        .urls(servers.iter().map(RedisServer::url))
+        .build()
+        .unwrap()
 }

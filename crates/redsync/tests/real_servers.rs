@@ -1,5 +1,5 @@
-//! Clients contend on real programs other than Redis. `scripts/real-servers` installs them and runs these
-//! tests.
+//! Clients contend on real programs other than Redis. `scripts/real-servers` installs them and runs
+//! these tests.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,10 @@ async fn clients_take_turns_through_twemproxy() {
     let proxy = Twemproxy::start();
     contend(&proxy.url()).await;
     for shard in proxy.shards() {
-        assert!(shard.keys().iter().any(|key| key.ends_with(":fence")), "each shard keeps some of the locks");
+        assert!(
+            shard.keys().iter().any(|key| key.ends_with(":fence")),
+            "each shard keeps some of the locks"
+        );
     }
 }
 
@@ -34,8 +37,8 @@ async fn clients_take_turns_on_valkey() {
     contend(&server.url()).await;
 }
 
-/// Each client contends for all locks at once, so that its connection carries many requests and messages
-/// together.
+/// Each client contends for all locks at once, so that its connection carries many requests and
+/// messages together.
 async fn contend(url: &str) {
     let resources: [Arc<Resource>; LOCKS] = Default::default();
     let (began, mut contenders) = (Instant::now(), JoinSet::new());
@@ -47,27 +50,40 @@ async fn contend(url: &str) {
             contenders.spawn(take_turns(mutex, Arc::clone(resource), began));
         }
     }
-    let turns = timeout(2 * TRIAL, contenders.join_all()).await.expect("each wait ends");
+    let turns = timeout(2 * TRIAL, contenders.join_all())
+        .await
+        .expect("each wait ends");
     let fewest = turns.iter().flatten().min().unwrap();
     let all: u32 = turns.iter().flatten().sum();
     println!("{all} turns; at least {fewest} for each client, lock and part of the trial");
     assert!(*fewest >= FEWEST_TURNS, "{turns:?}");
 }
 
-/// Waits and tries, with and without a fence. Returns the number of turns in each part of the trial.
-async fn take_turns(mutex: redsync::Mutex, resource: Arc<Resource>, began: Instant) -> [u32; PARTS] {
+/// Waits and tries, with and without a fence. Returns the number of turns in each part of the
+/// trial.
+async fn take_turns(
+    mutex: redsync::Mutex,
+    resource: Arc<Resource>,
+    began: Instant,
+) -> [u32; PARTS] {
     let (fenced, mut turns) = (mutex.clone().fenced(), [0; PARTS]);
     for round in 0.. {
         let part = began.elapsed().div_duration_f64(TRIAL) * PARTS as f64;
-        let Some(turns) = turns.get_mut(part as usize) else { break };
+        let Some(turns) = turns.get_mut(part as usize) else {
+            break;
+        };
         match round % 5 {
             0 => resource.use_under(mutex.lock().await.unwrap(), None).await,
             1 => {
-                let Some(guard) = mutex.try_lock().await.unwrap() else { continue };
+                let Some(guard) = mutex.try_lock().await.unwrap() else {
+                    continue;
+                };
                 resource.use_under(guard, None).await;
             }
             2 => {
-                let Some(guard) = fenced.try_lock().await.unwrap() else { continue };
+                let Some(guard) = fenced.try_lock().await.unwrap() else {
+                    continue;
+                };
                 let fence = guard.fence();
                 resource.use_under(guard, Some(fence)).await;
             }
@@ -91,7 +107,11 @@ struct Resource {
 
 impl Resource {
     async fn use_under<F>(&self, guard: Guard<F>, fence: Option<Fence>) {
-        assert!(!self.is_in_use.swap(true, SeqCst), "two clients hold {}", guard.name());
+        assert!(
+            !self.is_in_use.swap(true, SeqCst),
+            "two clients hold {}",
+            guard.name()
+        );
         if let Some(fence) = fence {
             let last = self.last_fence.lock().unwrap().replace(fence);
             assert!(last < Some(fence), "{fence:?} follows {last:?}");
@@ -109,5 +129,6 @@ const LOCKS: usize = 4;
 const TRIAL: Duration = Duration::from_secs(60);
 const PARTS: usize = 4;
 
-/// A client that needed the renewal of its place to notice each hand-over would get about one turn in a part.
+/// A client that needed the renewal of its place to notice each hand-over would get about one turn
+/// in a part.
 const FEWEST_TURNS: u32 = 10;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use redsync::inspect::QueueEntry;
 use redsync::node::{
-    Acquired, Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Proposal, Released, Round,
-    Succession, Ticket,
+    Acquired, Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Proposal, Released,
+    Round, Succession, Ticket,
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
@@ -16,7 +16,10 @@ const QUEUE: &str = "{name}:redsync:line";
 const COUNTER: &str = "{name}:redsync:fence";
 
 fn claim(token: &str) -> Claim {
-    let (name, token) = (LockName::new("name").unwrap(), Token::from_text(token).unwrap());
+    let (name, token) = (
+        LockName::new("name").unwrap(),
+        Token::from_text(token).unwrap(),
+    );
     Claim::new(name, token, Expiry::new(Duration::from_secs(60)).unwrap())
 }
 
@@ -35,7 +38,10 @@ fn node(server: &RedisServer) -> RedisNode {
 async fn enter(node: &RedisNode, claim: Claim, ticket: u64) {
     let place = Place::new(claim, Ticket::from_micros(ticket), Round::new(1));
     let entered = node.enter(&ClientId::random(), &[place]).await.unwrap();
-    assert!(matches!(entered.places[..], [Placed::Queued(_)]), "{entered:?}");
+    assert!(
+        matches!(entered.places[..], [Placed::Queued(_)]),
+        "{entered:?}"
+    );
 }
 
 async fn take(node: &RedisNode, token: &str) {
@@ -45,7 +51,9 @@ async fn take(node: &RedisNode, token: &str) {
 
 async fn release(node: &RedisNode, token: &str) -> Released {
     let claim = claim(token);
-    node.release(&claim.name, &claim.token, Succession::HandOver).await.unwrap()
+    node.release(&claim.name, &claim.token, Succession::HandOver)
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -110,7 +118,10 @@ async fn foreign_members_of_the_queue_do_not_delay_waiters() {
 
     let look = node.inspect(&claim("holder").name).await.unwrap();
     assert!(
-        look.queue.iter().map(QueueEntry::token).eq(["junk", "first", "firsu", "g", "a\0b", "second"]),
+        look.queue
+            .iter()
+            .map(QueueEntry::token)
+            .eq(["junk", "first", "firsu", "g", "a\0b", "second"]),
         "{look:?}"
     );
     assert_eq!(release(&node, "holder").await, Released::Released);
@@ -174,7 +185,10 @@ async fn a_release_lets_more_readers_in_than_one_call_grants() {
     assert_eq!(release(&node, "holder").await, Released::Released);
 
     assert_eq!(server.waiting("name"), 0);
-    assert_eq!(server.command(&["ZCARD", "{name}:redsync:readers"]).int(), 600);
+    assert_eq!(
+        server.command(&["ZCARD", "{name}:redsync:readers"]).int(),
+        600
+    );
 }
 
 /// Collects the tokens and names of pushed messages.
@@ -187,7 +201,10 @@ impl Listener for Pushes {
     }
 
     fn freed(&self, name: LockName) {
-        self.0.lock().unwrap().push(Token::from_text(name.as_str()).unwrap());
+        self.0
+            .lock()
+            .unwrap()
+            .push(Token::from_text(name.as_str()).unwrap());
     }
 
     fn interrupted(&self) {}
@@ -203,7 +220,9 @@ async fn a_server_without_free_memory_hands_a_lock_over() {
     server.command(&["CONFIG", "SET", "maxmemory", "1"]);
 
     let claim = claim("holder");
-    let released = leases.release(&claim.name, &claim.token, Succession::HandOver).await;
+    let released = leases
+        .release(&claim.name, &claim.token, Succession::HandOver)
+        .await;
 
     assert!(matches!(released, Ok(Released::Released)), "{released:?}");
     assert_eq!(server.get("name").as_deref(), Some("waiter"));
@@ -213,15 +232,46 @@ async fn a_server_without_free_memory_hands_a_lock_over() {
 async fn a_server_pushes_no_grant_that_it_refuses_to_write() {
     let reader = "0123456789abcdef0123456789abcdef01234567.0ms6emw7ys@reader";
     // All but the key that only readers need.
-    let keys =
-        ["ACL", "SETUSER", "default", "resetkeys", "~name", "~{name}:redsync:line", "~{name}:redsync:fence"];
+    let keys = [
+        "ACL",
+        "SETUSER",
+        "default",
+        "resetkeys",
+        "~name",
+        "~{name}:redsync:line",
+        "~{name}:redsync:fence",
+    ];
     for (settings, code, waiter) in [
-        (["REPLICAOF", "127.0.0.1", "1"].as_slice(), "READONLY", "waiter"),
-        (["CONFIG", "SET", "min-replicas-to-write", "1"].as_slice(), "NOREPLICAS", "waiter"),
-        (["ACL", "SETUSER", "default", "-zremrangebyrank"].as_slice(), "zremrangebyrank", "waiter"),
-        (["ACL", "SETUSER", "default", "-set"].as_slice(), "+set", "waiter"),
-        (["ACL", "SETUSER", "default", "-set"].as_slice(), "+set", reader),
-        (["ACL", "SETUSER", "default", "-zadd"].as_slice(), "+zadd", reader),
+        (
+            ["REPLICAOF", "127.0.0.1", "1"].as_slice(),
+            "READONLY",
+            "waiter",
+        ),
+        (
+            ["CONFIG", "SET", "min-replicas-to-write", "1"].as_slice(),
+            "NOREPLICAS",
+            "waiter",
+        ),
+        (
+            ["ACL", "SETUSER", "default", "-zremrangebyrank"].as_slice(),
+            "zremrangebyrank",
+            "waiter",
+        ),
+        (
+            ["ACL", "SETUSER", "default", "-set"].as_slice(),
+            "+set",
+            "waiter",
+        ),
+        (
+            ["ACL", "SETUSER", "default", "-set"].as_slice(),
+            "+set",
+            reader,
+        ),
+        (
+            ["ACL", "SETUSER", "default", "-zadd"].as_slice(),
+            "+zadd",
+            reader,
+        ),
         (keys.as_slice(), "NOPERM", reader),
     ] {
         for succession in [Succession::HandOver, Succession::Barging] {
@@ -246,7 +296,12 @@ async fn a_server_pushes_no_grant_that_it_refuses_to_write() {
             let claim = claim("holder");
             let released = leases.release(&claim.name, &claim.token, succession).await;
 
-            assert!(released.as_ref().is_err_and(|fault| fault.to_string().contains(code)), "{released:?}");
+            assert!(
+                released
+                    .as_ref()
+                    .is_err_and(|fault| fault.to_string().contains(code)),
+                "{released:?}"
+            );
             assert_eq!(server.get("name").as_deref(), Some("holder"));
             // A push would arrive on the same connection before this answer.
             let _ = waiting.inspect(&claim.name).await;

@@ -14,7 +14,10 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
         let holder = second.inspect("index").await.unwrap().holder().unwrap();
 
         assert!(mutex.request_release(&holder, "a deploy").await.unwrap());
-        let is_new = mutex.request_release(&holder, "another deploy").await.unwrap();
+        let is_new = mutex
+            .request_release(&holder, "another deploy")
+            .await
+            .unwrap();
         assert!(!is_new, "the nodes keep the first request");
 
         let request = timeout(DEADLINE, guard.release_requested()).await.unwrap();
@@ -26,7 +29,11 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
         );
         guard.unlock().await.unwrap();
         let next = first.mutex("index").lock().await.unwrap();
-        let heard = timeout(std::time::Duration::from_millis(1_500), next.release_requested()).await;
+        let heard = timeout(
+            std::time::Duration::from_millis(1_500),
+            next.release_requested(),
+        )
+        .await;
         assert!(heard.is_err(), "the next holder heard {heard:?}");
         next.unlock().await.unwrap();
     }
@@ -36,10 +43,16 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
 async fn a_request_reaches_all_readers() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
     let lock = redsync.rw_mutex("prices");
-    let (first, second) = (lock.read().lock().await.unwrap(), lock.read().lock().await.unwrap());
+    let (first, second) = (
+        lock.read().lock().await.unwrap(),
+        lock.read().lock().await.unwrap(),
+    );
     let holder = redsync.inspect("prices").await.unwrap().holder().unwrap();
 
-    lock.write().request_release(&holder, "new prices").await.unwrap();
+    lock.write()
+        .request_release(&holder, "new prices")
+        .await
+        .unwrap();
 
     let later = lock.read().lock().await.unwrap();
     for guard in [first, second] {
@@ -47,7 +60,11 @@ async fn a_request_reaches_all_readers() {
         assert_eq!(request.reason.as_deref(), Some("new prices"));
         guard.unlock().await.unwrap();
     }
-    let heard = timeout(std::time::Duration::from_millis(1_500), later.release_requested()).await;
+    let heard = timeout(
+        std::time::Duration::from_millis(1_500),
+        later.release_requested(),
+    )
+    .await;
     assert!(heard.is_err(), "a later reader heard {heard:?}");
 }
 
@@ -55,11 +72,19 @@ async fn a_request_reaches_all_readers() {
 async fn others_see_a_holders_payload() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
-        let guard =
-            redsync.mutex("name").owner("db-3").payload("nightly backup: 3 of 8").lock().await.unwrap();
+        let guard = redsync
+            .mutex("name")
+            .owner("db-3")
+            .payload("nightly backup: 3 of 8")
+            .lock()
+            .await
+            .unwrap();
 
         let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
-        assert_eq!((holder.owner(), holder.payload()), (Some("db-3"), Some("nightly backup: 3 of 8")));
+        assert_eq!(
+            (holder.owner(), holder.payload()),
+            (Some("db-3"), Some("nightly backup: 3 of 8"))
+        );
         assert!(holder.renews().unwrap() && holder.since().is_some());
         // A lease hands the payload on.
         let lease = guard.into_lease().to_string().parse().unwrap();
@@ -70,15 +95,26 @@ async fn others_see_a_holders_payload() {
 #[tokio::test]
 async fn a_wrong_payload_or_reason_is_refused_in_words() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
-    for (payload, why) in
-        [("", "it is empty"), ("a\nb", "control characters"), (&*"x".repeat(257), "257 bytes")]
-    {
-        let error = redsync.mutex("name").payload(payload).lock().await.unwrap_err();
+    for (payload, why) in [
+        ("", "it is empty"),
+        ("a\nb", "control characters"),
+        (&*"x".repeat(257), "257 bytes"),
+    ] {
+        let error = redsync
+            .mutex("name")
+            .payload(payload)
+            .lock()
+            .await
+            .unwrap_err();
         assert!(error.to_string().contains(why), "{error}");
     }
     let guard = redsync.mutex("name").lock().await.unwrap();
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
-    let error = redsync.mutex("name").request_release(&holder, "a\tb").await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .request_release(&holder, "a\tb")
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("control characters"), "{error}");
     guard.unlock().await.unwrap();
 }

@@ -1,5 +1,5 @@
-//! Several runtimes share the renewal of guards. A runtime that stalls, starts late or ends does not harm the
-//! guards of the others.
+//! Several runtimes share the renewal of guards. A runtime that stalls, starts late or ends does
+//! not harm the guards of the others.
 
 use std::sync::mpsc;
 use std::thread;
@@ -22,7 +22,11 @@ fn current_thread() -> Runtime {
 }
 
 fn multi_thread(workers: usize) -> Runtime {
-    Builder::new_multi_thread().worker_threads(workers).enable_all().build().unwrap()
+    Builder::new_multi_thread()
+        .worker_threads(workers)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 /// A client of a memory node, which needs no runtime.
@@ -34,7 +38,11 @@ fn in_memory() -> Redsync {
 fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
     let redsync = in_memory();
     let (stalled, healthy) = (current_thread(), multi_thread(2));
-    let first = redsync.mutex("first").expiry(300 * MILLIS).timeout_factor(0.5).renew(false);
+    let first = redsync
+        .mutex("first")
+        .expiry(300 * MILLIS)
+        .timeout_factor(0.5)
+        .renew(false);
     let _first = stalled.block_on(async {
         let guard = first.lock().await.unwrap();
         // Long enough for the renewer to start in this runtime.
@@ -45,10 +53,24 @@ fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
     thread::sleep(450 * MILLIS);
 
     let (_long, short) = healthy.block_on(async {
-        let long = redsync.mutex("long").expiry(Duration::from_secs(60)).lock().await.unwrap();
+        let long = redsync
+            .mutex("long")
+            .expiry(Duration::from_secs(60))
+            .lock()
+            .await
+            .unwrap();
         // Long enough for the new renewer to start and to sleep until the renewal of the long lock.
         sleep(100 * MILLIS).await;
-        (long, redsync.mutex("short").expiry(RENEWED).timeout_factor(0.5).lock().await.unwrap())
+        (
+            long,
+            redsync
+                .mutex("short")
+                .expiry(RENEWED)
+                .timeout_factor(0.5)
+                .lock()
+                .await
+                .unwrap(),
+        )
     });
 
     await_renewals(&short);
@@ -58,7 +80,9 @@ fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
 fn the_first_runtime_renews_guards_again_after_the_second_has_ended() {
     let redsync = in_memory();
     let lasting = multi_thread(1);
-    let guard = lasting.block_on(redsync.mutex("kept").expiry(2 * RENEWED).lock()).expect("the lock is free");
+    let guard = lasting
+        .block_on(redsync.mutex("kept").expiry(2 * RENEWED).lock())
+        .expect("the lock is free");
     // Long enough for the renewal task to start in this runtime.
     thread::sleep(50 * MILLIS);
     // Blocks the only worker until the second runtime has taken over and ended.
@@ -68,7 +92,14 @@ fn the_first_runtime_renews_guards_again_after_the_second_has_ended() {
     thread::sleep(1_120 * MILLIS);
     let passing = current_thread();
     passing.block_on(async {
-        redsync.mutex("other").lock().await.unwrap().unlock().await.unwrap();
+        redsync
+            .mutex("other")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
         // Long enough for the renewal task to start in this runtime.
         sleep(20 * MILLIS).await;
     });
@@ -83,7 +114,12 @@ fn a_busy_runtime_still_renews_its_guards() {
     let redsync = in_memory();
     let busy = current_thread();
     busy.block_on(async {
-        let guard = redsync.mutex("kept").expiry(Duration::from_secs(4)).lock().await.unwrap();
+        let guard = redsync
+            .mutex("kept")
+            .expiry(Duration::from_secs(4))
+            .lock()
+            .await
+            .unwrap();
         let callers: Vec<_> = (0..10)
             .map(|caller| {
                 let redsync = redsync.clone();
@@ -92,8 +128,8 @@ fn a_busy_runtime_still_renews_its_guards() {
                     while Instant::now() < end {
                         let mutex = redsync.mutex(format!("busy:{caller}"));
                         let guard = mutex.lock().await.unwrap();
-                        // Each caller blocks the only thread for 10 ms, so a new renewer waits 100 ms for
-                        // its turn.
+                        // Each caller blocks the only thread for 10 ms, so a new renewer waits
+                        // 100 ms for its turn.
                         thread::sleep(10 * MILLIS);
                         guard.unlock().await.unwrap();
                         tokio::task::yield_now().await;
@@ -104,7 +140,10 @@ fn a_busy_runtime_still_renews_its_guards() {
         for caller in callers {
             caller.await.unwrap();
         }
-        assert!(guard.is_valid(), "each new renewal task was replaced before it ran");
+        assert!(
+            guard.is_valid(),
+            "each new renewal task was replaced before it ran"
+        );
     });
 }
 
@@ -115,7 +154,12 @@ fn another_runtime_repeats_a_renewal_of_a_stalled_one() {
     let redsync = Redsync::new(node.clone()).unwrap();
     let (stalled, healthy) = (current_thread(), multi_thread(1));
     let guard = stalled.block_on(async {
-        let guard = redsync.mutex("name").expiry(Duration::from_secs(4)).lock().await.unwrap();
+        let guard = redsync
+            .mutex("name")
+            .expiry(Duration::from_secs(4))
+            .lock()
+            .await
+            .unwrap();
         // The renewal starts and gets no answer. Then no thread drives this runtime any more.
         while node.count(Kind::Extend) == 0 {
             assert!(guard.is_valid(), "no renewal starts");
@@ -134,16 +178,27 @@ fn another_runtime_repeats_a_renewal_of_a_stalled_one() {
 async fn on_lost_does_not_wait_for_hung_nodes_once_the_loss_is_certain() {
     let (servers, clock) = (servers(5), DrivenClock::new());
     let builder = Redsync::builder().restart_guard(false).clock(clock.clone());
-    let redsync = builder.urls(servers.iter().map(RedisServer::url)).connect().await.unwrap();
+    let redsync = builder
+        .urls(servers.iter().map(RedisServer::url))
+        .connect()
+        .await
+        .unwrap();
     let (called, is_called) = mpsc::channel();
     servers[3..].iter().for_each(RedisServer::pause);
-    let guard = redsync.mutex("name").on_lost(move |_| called.send(()).unwrap()).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .on_lost(move |_| called.send(()).unwrap())
+        .lock()
+        .await
+        .unwrap();
     servers[0].flushall();
 
     // A renewal is due. The clock stops there, so the requests to the hung nodes never time out.
     clock.advance(guard.remaining() / 2);
 
-    is_called.recv_timeout(DEADLINE).expect("on_lost does not wait for the hung nodes");
+    is_called
+        .recv_timeout(DEADLINE)
+        .expect("on_lost does not wait for the hung nodes");
     assert!(!guard.is_valid());
     servers[3..].iter().for_each(RedisServer::resume);
 }

@@ -34,10 +34,23 @@ struct Simulation {
 fn simulated(nodes: usize) -> Simulation {
     let clock = DrivenClock::new();
     clock.advance(SECOND);
-    let nodes: Vec<Scripted> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
-    let over = || Redsync::builder().clock(clock.clone()).nodes(nodes.clone()).build().unwrap();
+    let nodes: Vec<Scripted> = (0..nodes)
+        .map(|_| Scripted::with_clock(clock.clone()))
+        .collect();
+    let over = || {
+        Redsync::builder()
+            .clock(clock.clone())
+            .nodes(nodes.clone())
+            .build()
+            .unwrap()
+    };
     let (redsync, rival) = (over(), over());
-    Simulation { clock, nodes, redsync, rival }
+    Simulation {
+        clock,
+        nodes,
+        redsync,
+        rival,
+    }
 }
 
 impl Simulation {
@@ -80,13 +93,17 @@ impl Simulation {
     }
 
     fn fail_extensions(&self) {
-        self.nodes.iter().for_each(|node| node.refuses_connection(&[Kind::Extend]));
+        self.nodes
+            .iter()
+            .for_each(|node| node.refuses_connection(&[Kind::Extend]));
     }
 
     fn answer_extensions_after(&self, delay: Duration) {
         for node in &self.nodes {
             let clock = self.clock.clone();
-            node.answers_after(&[Kind::Extend], move || clock.sleep_until(clock.now() + delay));
+            node.answers_after(&[Kind::Extend], move || {
+                clock.sleep_until(clock.now() + delay)
+            });
         }
     }
 }
@@ -101,13 +118,23 @@ async fn settle() {
 #[tokio::test]
 async fn a_guard_renews_itself_for_a_day() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").expiry(HOUR).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .lock()
+        .await
+        .unwrap();
     let begun = simulation.clock.now();
 
     while simulation.clock.now() < begun + 24 * HOUR {
         // No multiple of a renewal interval, so that the test meets every phase of a lease.
         simulation.pass(Duration::from_millis(1_037_037)).await;
-        assert!(!simulation.rival_can_lock().await, "at {:?}", simulation.clock.now());
+        assert!(
+            !simulation.rival_can_lock().await,
+            "at {:?}",
+            simulation.clock.now()
+        );
     }
 
     assert!(guard.is_valid());
@@ -117,7 +144,8 @@ async fn a_guard_renews_itself_for_a_day() {
 async fn pauses(renewals: usize) -> Vec<Duration> {
     let simulation = simulated(3);
     let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    let (mut pauses, mut renewed, mut end) = (Vec::new(), simulation.clock.now(), guard.valid_until());
+    let (mut pauses, mut renewed, mut end) =
+        (Vec::new(), simulation.clock.now(), guard.valid_until());
     while pauses.len() < renewals {
         simulation.step(simulation.clock.now() + HOUR).await;
         if guard.valid_until() != end {
@@ -142,12 +170,22 @@ async fn a_guard_renews_itself_after_a_third_of_its_time_less_up_to_a_tenth() {
 #[tokio::test]
 async fn a_guard_with_a_very_short_expiry_pauses_between_renewals() {
     let simulation = simulated(1);
-    let _guard = simulation.redsync.mutex("name").expiry(10 * MILLIS).lock().await.unwrap();
+    let _guard = simulation
+        .redsync
+        .mutex("name")
+        .expiry(10 * MILLIS)
+        .lock()
+        .await
+        .unwrap();
 
     // The clock does not advance meanwhile.
     settle().await;
 
-    assert_eq!(simulation.extensions(), 0, "renewed before any time has passed");
+    assert_eq!(
+        simulation.extensions(),
+        0,
+        "renewed before any time has passed"
+    );
 }
 
 #[tokio::test]
@@ -163,7 +201,13 @@ async fn renewal_times_are_random() {
 #[tokio::test]
 async fn a_guard_without_renewal_is_lost_exactly_at_its_end() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let end = guard.valid_until();
 
     assert_eq!(simulation.loss_of(&guard).await, end);
@@ -172,7 +216,13 @@ async fn a_guard_without_renewal_is_lost_exactly_at_its_end() {
 #[tokio::test]
 async fn the_lost_signal_does_not_complete_a_nanosecond_early() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let waiting = tokio::spawn(guard.lost());
 
     simulation.pass(TRUSTED - NANOSECOND).await;
@@ -185,7 +235,13 @@ async fn the_lost_signal_does_not_complete_a_nanosecond_early() {
 #[tokio::test]
 async fn a_guard_without_renewal_asks_no_node() {
     let simulation = simulated(3);
-    let _guard = simulation.redsync.mutex("name").renew(false).lock().await.unwrap();
+    let _guard = simulation
+        .redsync
+        .mutex("name")
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
 
     simulation.pass(2 * EXPIRY).await;
 
@@ -198,21 +254,39 @@ async fn a_guard_with_max_hold_is_lost_shortly_before_that_time() {
         let simulation = simulated(3);
         let max_hold = tenths * SECOND / 10;
         let begun = simulation.clock.now();
-        let guard = simulation.redsync.mutex("name").max_hold(max_hold).lock().await.unwrap();
+        let guard = simulation
+            .redsync
+            .mutex("name")
+            .max_hold(max_hold)
+            .lock()
+            .await
+            .unwrap();
 
         let held = simulation.loss_of(&guard).await.saturating_since(begun);
 
-        assert!(held <= max_hold, "held for {held:?} of at most {max_hold:?}");
-        // The drift allowance of the last lease, and twice that: the client does not renew for a smaller
-        // gain.
-        assert!(held >= max_hold - 3 * DRIFT, "held for {held:?} of at most {max_hold:?}");
+        assert!(
+            held <= max_hold,
+            "held for {held:?} of at most {max_hold:?}"
+        );
+        // The drift allowance of the last lease, and twice that: the client does not renew for a
+        // smaller gain.
+        assert!(
+            held >= max_hold - 3 * DRIFT,
+            "held for {held:?} of at most {max_hold:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn another_client_gets_the_lock_after_max_hold() {
     let simulation = simulated(3);
-    let _guard = simulation.redsync.mutex("name").max_hold(20 * SECOND).lock().await.unwrap();
+    let _guard = simulation
+        .redsync
+        .mutex("name")
+        .max_hold(20 * SECOND)
+        .lock()
+        .await
+        .unwrap();
 
     simulation.pass(20 * SECOND - 4 * DRIFT).await;
     assert!(!simulation.rival_can_lock().await);
@@ -224,21 +298,34 @@ async fn another_client_gets_the_lock_after_max_hold() {
 #[tokio::test]
 async fn a_max_hold_shorter_than_the_expiry_is_refused() {
     let simulation = simulated(3);
-    let mutex = simulation.redsync.mutex("name").max_hold(EXPIRY - NANOSECOND);
+    let mutex = simulation
+        .redsync
+        .mutex("name")
+        .max_hold(EXPIRY - NANOSECOND);
 
     let error = mutex.lock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert_contains(
         &error.to_string(),
-        &["invalid max_hold", "7.999999999s is shorter than the expiry", "8s"],
+        &[
+            "invalid max_hold",
+            "7.999999999s is shorter than the expiry",
+            "8s",
+        ],
     );
 }
 
 #[tokio::test]
 async fn extend_ignores_max_hold() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").max_hold(10 * SECOND).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .max_hold(10 * SECOND)
+        .lock()
+        .await
+        .unwrap();
     simulation.pass(9 * SECOND).await;
 
     guard.extend().await.unwrap();
@@ -249,12 +336,22 @@ async fn extend_ignores_max_hold() {
 #[tokio::test]
 async fn renewals_keep_the_expiry_of_a_shorter_extension() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").expiry(HOUR).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .lock()
+        .await
+        .unwrap();
     guard.extend_by(EXPIRY).await.unwrap();
 
     for _ in 0..100 {
         simulation.pass(SECOND).await;
-        assert!(guard.is_valid() && guard.remaining() <= TRUSTED, "{:?}", guard.remaining());
+        assert!(
+            guard.is_valid() && guard.remaining() <= TRUSTED,
+            "{:?}",
+            guard.remaining()
+        );
     }
 
     assert!(simulation.extensions() > 60, "{}", simulation.extensions());
@@ -274,7 +371,13 @@ async fn renewals_keep_the_expiry_of_a_longer_extension() {
 #[tokio::test]
 async fn renewal_keeps_a_guard_after_a_dropped_shorter_extension() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").expiry(HOUR).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .expiry(HOUR)
+        .lock()
+        .await
+        .unwrap();
     simulation.answer_extensions_after(10 * MILLIS);
     {
         let mut extending = pin!(guard.extend_by(EXPIRY));
@@ -301,7 +404,10 @@ async fn failed_renewals_are_retried_until_the_end() {
     simulation.answer_extensions_after(Duration::ZERO);
     simulation.pass(50 * MILLIS).await;
 
-    assert!(guard.valid_until() > first_end + TRUSTED / 2, "the guard is renewed");
+    assert!(
+        guard.valid_until() > first_end + TRUSTED / 2,
+        "the guard is renewed"
+    );
     assert!(guard.is_valid());
 }
 
@@ -341,7 +447,13 @@ async fn a_guard_renews_itself_with_a_failing_minority() {
 #[tokio::test]
 async fn a_lock_converted_to_a_lease_is_not_renewed_and_expires() {
     let simulation = simulated(3);
-    let _lease = simulation.redsync.mutex("name").lock().await.unwrap().into_lease();
+    let _lease = simulation
+        .redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
 
     simulation.pass(EXPIRY - NANOSECOND).await;
     assert!(!simulation.rival_can_lock().await);
@@ -354,7 +466,13 @@ async fn a_lock_converted_to_a_lease_is_not_renewed_and_expires() {
 #[tokio::test]
 async fn an_adopted_guard_renews_itself() {
     let simulation = simulated(3);
-    let lease = simulation.redsync.mutex("name").lock().await.unwrap().into_lease();
+    let lease = simulation
+        .redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
     let guard = simulation.rival.adopt(&lease).await.unwrap();
 
     simulation.pass(5 * MINUTE).await;
@@ -367,12 +485,22 @@ async fn ten_thousand_guards_with_the_same_expiry_renew_themselves() {
     let simulation = simulated(1);
     let mut guards = Vec::new();
     for number in 0..10_000 {
-        guards.push(simulation.redsync.mutex(number.to_string()).lock().await.unwrap());
+        guards.push(
+            simulation
+                .redsync
+                .mutex(number.to_string())
+                .lock()
+                .await
+                .unwrap(),
+        );
     }
 
     simulation.pass(2 * EXPIRY).await;
 
-    assert_eq!(guards.iter().filter(|guard| guard.is_valid()).count(), 10_000);
+    assert_eq!(
+        guards.iter().filter(|guard| guard.is_valid()).count(),
+        10_000
+    );
 }
 
 #[tokio::test]
@@ -388,7 +516,11 @@ async fn a_dropped_guard_is_not_renewed() {
     simulation.pass(HOUR).await;
 
     assert_eq!(simulation.extensions(), extensions);
-    assert_eq!(simulation.clock.next_wake(), None, "a task still waits for the clock");
+    assert_eq!(
+        simulation.clock.next_wake(),
+        None,
+        "a task still waits for the clock"
+    );
 }
 
 #[tokio::test]
@@ -409,7 +541,13 @@ async fn a_guard_dropped_during_its_renewal_is_released() {
 #[tokio::test]
 async fn a_renewal_answered_after_the_end_does_not_revive_the_guard() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").timeout_factor(0.9).lock().await.unwrap();
+    let guard = simulation
+        .redsync
+        .mutex("name")
+        .timeout_factor(0.9)
+        .lock()
+        .await
+        .unwrap();
     let end = guard.valid_until();
     simulation.fail_extensions();
     simulation.pass(TRUSTED - 100 * MILLIS).await;
@@ -426,12 +564,27 @@ async fn a_renewal_answered_after_the_end_does_not_revive_the_guard() {
 #[tokio::test]
 async fn after_a_shutdown_locking_fails() {
     let simulation = simulated(3);
-    let lease = simulation.redsync.mutex("handed on").lock().await.unwrap().into_lease();
+    let lease = simulation
+        .redsync
+        .mutex("handed on")
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
     simulation.redsync.shutdown().await;
 
-    assert!(matches!(simulation.redsync.mutex("name").lock().await, Err(Error::ShutDown)));
-    assert!(matches!(simulation.redsync.mutex("name").try_lock().await, Err(Error::ShutDown)));
-    assert!(matches!(simulation.redsync.adopt(&lease).await, Err(Error::ShutDown)));
+    assert!(matches!(
+        simulation.redsync.mutex("name").lock().await,
+        Err(Error::ShutDown)
+    ));
+    assert!(matches!(
+        simulation.redsync.mutex("name").try_lock().await,
+        Err(Error::ShutDown)
+    ));
+    assert!(matches!(
+        simulation.redsync.adopt(&lease).await,
+        Err(Error::ShutDown)
+    ));
 }
 
 #[tokio::test]
@@ -491,7 +644,15 @@ async fn after_a_shutdown_extend_still_works() {
 #[tokio::test]
 async fn an_idle_redsync_shuts_down_at_once() {
     let simulation = simulated(3);
-    simulation.redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    simulation
+        .redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     let done = timeout(DEADLINE, simulation.redsync.shutdown()).await;
 

@@ -7,8 +7,8 @@ use crate::support::DEADLINE;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, wait_until};
 
-/// A primary with a replica, and a client that wants the replica to confirm its leases. `?failover=0s` and
-/// the short `max_expiry` make the first lock wait for only a second.
+/// A primary with a replica, and a client that wants the replica to confirm its leases.
+/// `?failover=0s` and the short `max_expiry` make the first lock wait for only a second.
 struct Pair {
     primary: RedisServer,
     replica: RedisServer,
@@ -22,12 +22,29 @@ impl Pair {
         let primary = RedisServer::start();
         let replica = RedisServer::builder().replica_of(&primary).start();
         wait_until("the replica is in sync", DEADLINE, || {
-            replica.info("replication").contains("master_link_status:up")
+            replica
+                .info("replication")
+                .contains("master_link_status:up")
         });
         let url = format!("{}?replicas=1&failover=0s", primary.url());
-        let redsync = Redsync::builder().urls([url]).max_expiry(EXPIRY).connect().await.unwrap();
-        let pair = Self { primary, replica, redsync };
-        pair.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+        let redsync = Redsync::builder()
+            .urls([url])
+            .max_expiry(EXPIRY)
+            .connect()
+            .await
+            .unwrap();
+        let pair = Self {
+            primary,
+            replica,
+            redsync,
+        };
+        pair.mutex("first")
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
         pair
     }
 
@@ -41,9 +58,12 @@ impl Pair {
 #[test]
 fn a_failover_right_after_a_grant_keeps_the_lease() {
     for _ in 0..5 {
-        let failovers: Vec<_> =
-            (0..10).map(|round| thread::spawn(move || fail_over_after_grant(round))).collect();
-        failovers.into_iter().for_each(|failover| failover.join().unwrap());
+        let failovers: Vec<_> = (0..10)
+            .map(|round| thread::spawn(move || fail_over_after_grant(round)))
+            .collect();
+        failovers
+            .into_iter()
+            .for_each(|failover| failover.join().unwrap());
     }
 }
 
@@ -66,7 +86,11 @@ async fn fail_over_after_grant(round: usize) {
     }
     pair.primary.kill();
     pair.replica.command(&["REPLICAOF", "NO", "ONE"]);
-    assert_eq!(pair.replica.get("name").as_deref(), Some(guard.token().as_str()), "round {round}");
+    assert_eq!(
+        pair.replica.get("name").as_deref(),
+        Some(guard.token().as_str()),
+        "round {round}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,28 +100,51 @@ async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so()
     let began = Stopwatch::start();
     let error = pair.mutex("name").try_lock().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert!(error.to_string().contains("only 0 of 1 replicas have confirmed the lease"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("only 0 of 1 replicas have confirmed the lease"),
+        "{error}"
+    );
     assert!(began.net() < DEADLINE, "{:?}", began.elapsed());
-    wait_until("the lease is released", DEADLINE, || pair.primary.get("name").is_none());
+    wait_until("the lease is released", DEADLINE, || {
+        pair.primary.get("name").is_none()
+    });
 
     pair.replica.resume();
-    pair.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    pair.mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }
 
-/// A failover that leaves the client's first connection on the former primary, which does not know yet.
+/// A failover that leaves the client's first connection on the former primary, which does not know
+/// yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn both_connections_follow_an_address_to_the_new_primary() {
     let (former, next) = (Pair::start().await, Pair::start().await);
     let proxy = Proxy::before(&former.primary);
     let url = format!("{}?replicas=1&failover=0s", proxy.url());
-    let redsync = Redsync::builder().urls([url]).max_expiry(EXPIRY).connect().await.unwrap();
+    let redsync = Redsync::builder()
+        .urls([url])
+        .max_expiry(EXPIRY)
+        .connect()
+        .await
+        .unwrap();
     let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.9);
     mutex.lock().await.unwrap().unlock().await.unwrap();
 
     proxy.lead_to(&next.primary);
     let clients = former.primary.command(&["CLIENT", "LIST"]);
     // The connection that asks for the replicas writes a key before each `WAIT`.
-    let is_asking = |client: &&str| [" cmd=wait ", " cmd=set "].iter().any(|last| client.contains(last));
+    let is_asking = |client: &&str| {
+        [" cmd=wait ", " cmd=set "]
+            .iter()
+            .any(|last| client.contains(last))
+    };
     let asking = clients.text().lines().filter(is_asking);
     for client in asking {
         let id = client.split([' ', '=']).nth(1).unwrap();
@@ -111,5 +158,8 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
             refused => assert!(began.net() < DEADLINE, "{refused:?}"),
         }
     };
-    assert_eq!(next.replica.get("name").as_deref(), Some(guard.token().as_str()));
+    assert_eq!(
+        next.replica.get("name").as_deref(),
+        Some(guard.token().as_str())
+    );
 }

@@ -1,5 +1,5 @@
-//! Restarted servers and promoted replicas may have lost leases. Their votes do not count until no holder can
-//! trust a lost lease.
+//! Restarted servers and promoted replicas may have lost leases. Their votes do not count until no
+//! holder can trust a lost lease.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -23,13 +23,19 @@ async fn guarded(servers: &[RedisServer]) -> Redsync {
     let builder = Redsync::builder().restart_guard(true);
     let builder = builder.urls(servers.iter().map(RedisServer::url));
     let redsync = builder.build().unwrap();
-    redsync.check_nodes().await.expect("the kit's servers answer");
+    redsync
+        .check_nodes()
+        .await
+        .expect("the kit's servers answer");
     redsync
 }
 
 /// Tries to take "name" until it succeeds. Returns the guard and the time.
 async fn rival(redsync: Redsync, expiry: Duration, restart_guard: bool) -> (Guard, Instant) {
-    let mutex = redsync.mutex("name").expiry(expiry).restart_guard(restart_guard);
+    let mutex = redsync
+        .mutex("name")
+        .expiry(expiry)
+        .restart_guard(restart_guard);
     loop {
         // Errors are expected: votes are withheld, or servers are down.
         if let Ok(Some(guard)) = mutex.try_lock().await {
@@ -49,8 +55,8 @@ enum Third {
     Down,
 }
 
-/// A client holds the lock on nodes 1 and 2. Node 2 restarts without its data, and node 3 becomes reachable.
-/// Returns the end of the guard, and when a rival that polls gets the lock.
+/// A client holds the lock on nodes 1 and 2. Node 2 restarts without its data, and node 3 becomes
+/// reachable. Returns the end of the guard, and when a rival that polls gets the lock.
 async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Instant) {
     const EXPIRY: Duration = Duration::from_secs(3);
     let servers = servers(3);
@@ -65,8 +71,16 @@ async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Insta
         servers[2].kill();
     }
 
-    let ann = over(urls).mutex("name").expiry(EXPIRY).renew(false).lock().await.unwrap();
-    wait_until("two nodes have the key", DEADLINE, || servers[..2].iter().all(|s| s.get("name").is_some()));
+    let ann = over(urls)
+        .mutex("name")
+        .expiry(EXPIRY)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
+    wait_until("two nodes have the key", DEADLINE, || {
+        servers[..2].iter().all(|s| s.get("name").is_some())
+    });
     servers[1].kill();
     servers[1].restart();
     if third == Third::Down {
@@ -82,16 +96,32 @@ async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Insta
 async fn a_restarted_node_does_not_vote_for_a_rival_before_the_holders_end() {
     let (end, locked_at) = end_and_rival_lock(Third::CutOff, true).await;
 
-    assert!(locked_at >= end, "{:?} too early", end.saturating_since(locked_at));
-    assert!(locked_at <= end + 6 * SECOND, "{:?} after the end", locked_at.saturating_since(end));
+    assert!(
+        locked_at >= end,
+        "{:?} too early",
+        end.saturating_since(locked_at)
+    );
+    assert!(
+        locked_at <= end + 6 * SECOND,
+        "{:?} after the end",
+        locked_at.saturating_since(end)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_restarted_nodes_do_not_vote_for_a_rival_before_the_holders_end() {
     let (end, locked_at) = end_and_rival_lock(Third::Down, true).await;
 
-    assert!(locked_at >= end, "{:?} too early", end.saturating_since(locked_at));
-    assert!(locked_at <= end + 6 * SECOND, "{:?} after the end", locked_at.saturating_since(end));
+    assert!(
+        locked_at >= end,
+        "{:?} too early",
+        end.saturating_since(locked_at)
+    );
+    assert!(
+        locked_at <= end + 6 * SECOND,
+        "{:?} after the end",
+        locked_at.saturating_since(end)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,9 +138,16 @@ async fn without_the_restart_guard_a_rival_gets_a_held_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
+    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap();
 
-    let error = redsync.mutex("name").fail_fast(false).try_lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .fail_fast(false)
+        .try_lock()
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     for server in &servers {
@@ -119,16 +156,29 @@ async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
             .iter()
             .find(|failure| failure.node() == server.url())
             .expect("the error names every server");
-        let NodeError::Withheld { wait: Some(wait), .. } = failure else { panic!("{failure:?}") };
-        assert!(*wait > 4 * SECOND && *wait <= Duration::from_millis(8_082), "{wait:?}");
-        assert_contains(&error.to_string(), &[&server.url(), "restarted", "it votes again in"]);
+        let NodeError::Withheld {
+            wait: Some(wait), ..
+        } = failure
+        else {
+            panic!("{failure:?}")
+        };
+        assert!(
+            *wait > 4 * SECOND && *wait <= Duration::from_millis(8_082),
+            "{wait:?}"
+        );
+        assert_contains(
+            &error.to_string(),
+            &[&server.url(), "restarted", "it votes again in"],
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
+    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap();
     // The default of 32 tries would end after a third of a second.
     let mutex = redsync
         .mutex("name")
@@ -145,11 +195,17 @@ async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
+    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap();
 
     let (took, locked) = timed_both_ways(timeout(
         DEADLINE,
-        redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock(),
+        redsync
+            .mutex("name")
+            .expiry(2 * SECOND)
+            .timeout_factor(0.25)
+            .lock(),
     ))
     .await;
 
@@ -160,7 +216,9 @@ async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_try_ends_at_once_when_votes_are_withheld() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
+    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap();
 
     let (took, locked) = timed(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
 
@@ -171,13 +229,18 @@ async fn a_single_try_ends_at_once_when_votes_are_withheld() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_for_restarted_nodes_ends_at_its_limit() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url)).await.unwrap();
+    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+        .await
+        .unwrap();
 
     for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(SECOND), SECOND / 50) {
         let (took, locked) = timed(mutex.lock()).await;
 
         let error = locked.unwrap_err();
-        assert!(matches!(error.nodes(), [NodeError::Withheld { .. }, ..]), "{error}");
+        assert!(
+            matches!(error.nodes(), [NodeError::Withheld { .. }, ..]),
+            "{error}"
+        );
         assert!(took < 2 * SECOND, "{took:?}");
     }
 }
@@ -197,12 +260,24 @@ async fn restart_guard_withholds_the_vote_of_a_newly_started_single_node() {
     let server = RedisServer::start();
     let redsync = Redsync::connect([server.url()]).await.unwrap();
 
-    let error = redsync.mutex("name").restart_guard(true).try_lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .restart_guard(true)
+        .try_lock()
+        .await
+        .unwrap_err();
 
-    assert!(matches!(error.nodes(), [NodeError::Withheld { .. }]), "{error}");
+    assert!(
+        matches!(error.nodes(), [NodeError::Withheld { .. }]),
+        "{error}"
+    );
     assert_contains(
         &error.to_string(),
-        &["no quorum to take lock \"name\"", &server.url(), "votes again in"],
+        &[
+            "no quorum to take lock \"name\"",
+            &server.url(),
+            "votes again in",
+        ],
     );
 }
 
@@ -220,7 +295,13 @@ async fn a_mutex_can_turn_the_restart_guard_off() {
 async fn a_valid_guard_can_be_extended_with_a_restarted_minority() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
-    let guard = redsync.mutex("name").expiry(2 * SECOND).timeout_factor(0.25).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(2 * SECOND)
+        .timeout_factor(0.25)
+        .lock()
+        .await
+        .unwrap();
     // `lock` returns after two grants, and the guard must know those of the two other servers.
     assert!(redsync.drain(DEADLINE).await);
     servers[1].kill();
@@ -240,8 +321,13 @@ async fn inspect_reports_for_how_long_votes_are_withheld() {
     let inspection = redsync.inspect("name").await.unwrap();
 
     for node in inspection.nodes() {
-        let wait = node.withheld_for(8 * SECOND).expect("the server has just started");
-        assert!(wait > 4 * SECOND && wait <= Duration::from_millis(8_082), "{wait:?}");
+        let wait = node
+            .withheld_for(8 * SECOND)
+            .expect("the server has just started");
+        assert!(
+            wait > 4 * SECOND && wait <= Duration::from_millis(8_082),
+            "{wait:?}"
+        );
     }
 }
 
@@ -250,15 +336,21 @@ async fn inspect_reports_no_withheld_votes_after_the_quarantine() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
     let expiry = Duration::from_millis(100);
-    // A new server's uptime counts from its first answer, and `check_nodes` does not wait for the last
-    // server.
+    // A new server's uptime counts from its first answer, and `check_nodes` does not wait for the
+    // last server.
     redsync.inspect("name").await.unwrap();
     // Longer than the quarantine for this expiry.
     tokio::time::sleep(2 * expiry).await;
 
     let inspection = redsync.inspect("name").await.unwrap();
 
-    assert!(inspection.nodes().iter().all(|node| node.withheld_for(expiry).is_none()), "{inspection:?}");
+    assert!(
+        inspection
+            .nodes()
+            .iter()
+            .all(|node| node.withheld_for(expiry).is_none()),
+        "{inspection:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,12 +358,22 @@ async fn the_client_releases_a_grant_whose_vote_is_withheld() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
     for _ in 0..20 {
-        redsync.mutex("name").fail_fast(false).try_lock().await.unwrap_err();
+        redsync
+            .mutex("name")
+            .fail_fast(false)
+            .try_lock()
+            .await
+            .unwrap_err();
 
         assert_eq!(keys_on(&servers), []);
     }
     // Redis 6 needs one more SET: the first try finds that it does not support NX with GET.
-    assert!(servers.iter().all(|server| server.command_count("set") >= 20), "every server must have granted");
+    assert!(
+        servers
+            .iter()
+            .all(|server| server.command_count("set") >= 20),
+        "every server must have granted"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,12 +385,14 @@ async fn the_client_releases_a_late_grant_whose_vote_is_withheld() {
 
     servers[2].resume();
 
-    wait_until("the late SET is applied", DEADLINE, || servers[2].command_count("set") > 0);
+    wait_until("the late SET is applied", DEADLINE, || {
+        servers[2].command_count("set") > 0
+    });
     wait_until_empty(&servers, 3 * SECOND);
 }
 
-/// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half of it
-/// outlasts a stall of the machine.
+/// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half
+/// of it outlasts a stall of the machine.
 const SHORT: Duration = Duration::from_millis(900);
 
 /// Returns a replica whose uptime exceeds the quarantine for `SHORT`.
@@ -296,7 +400,10 @@ fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {
     let replica = RedisServer::builder().replica_of(primary).start();
     wait_until("the uptime exceeds 2 s", DEADLINE, || {
         let info = replica.info("server");
-        let uptime = info.lines().find_map(|line| line.strip_prefix("uptime_in_seconds:")).unwrap();
+        let uptime = info
+            .lines()
+            .find_map(|line| line.strip_prefix("uptime_in_seconds:"))
+            .unwrap();
         uptime.trim().parse::<u64>().unwrap() >= 2
     });
     replica
@@ -311,7 +418,14 @@ fn promote(replica: &RedisServer) {
 #[track_caller]
 fn assert_withheld(tried: Result<Option<Guard>, Error>) {
     let error = tried.expect_err("the vote of a newly promoted replica must not count");
-    let [NodeError::Withheld { wait: Some(wait), .. }] = error.nodes() else { panic!("{error}") };
+    let [
+        NodeError::Withheld {
+            wait: Some(wait), ..
+        },
+    ] = error.nodes()
+    else {
+        panic!("{error}")
+    };
     assert!(*wait > SHORT / 2, "{wait:?}");
 }
 
@@ -326,7 +440,10 @@ async fn the_health_warning_for_a_replica_names_its_primary() {
     assert_eq!(health_warnings.len(), 1);
     assert_eq!(health_warnings[0].node, replica.url());
     let port = primary.port().to_string();
-    assert_contains(&health_warnings[0].to_string(), &[&replica.url(), "is a replica of", &port]);
+    assert_contains(
+        &health_warnings[0].to_string(),
+        &[&replica.url(), "is a replica of", &port],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -338,7 +455,14 @@ async fn a_promoted_replica_does_not_vote_after_a_health_check() {
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
+    assert_withheld(
+        redsync
+            .mutex("name")
+            .expiry(SHORT)
+            .timeout_factor(0.5)
+            .try_lock()
+            .await,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -363,7 +487,14 @@ async fn a_promoted_replica_does_not_vote_for_a_client_that_was_connected() {
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
+    assert_withheld(
+        redsync
+            .mutex("name")
+            .expiry(SHORT)
+            .timeout_factor(0.5)
+            .try_lock()
+            .await,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -372,12 +503,23 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote() {
     let replica = replica_past_quarantine(&primary);
     let client = PlainClient::connect(&replica.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder().nodes(node).restart_guard(true).build().unwrap();
+    let redsync = Redsync::builder()
+        .nodes(node)
+        .restart_guard(true)
+        .build()
+        .unwrap();
     assert_eq!(redsync.health_warnings().await.unwrap().len(), 1);
 
     promote(&replica);
 
-    assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
+    assert_withheld(
+        redsync
+            .mutex("name")
+            .expiry(SHORT)
+            .timeout_factor(0.5)
+            .try_lock()
+            .await,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -407,12 +549,23 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote_in_repeated_tri
     let replica = replica_past_quarantine(&primary);
     let client = PlainClient::connect(&replica.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder().nodes(node).restart_guard(true).build().unwrap();
+    let redsync = Redsync::builder()
+        .nodes(node)
+        .restart_guard(true)
+        .build()
+        .unwrap();
     assert_eq!(redsync.health_warnings().await.unwrap().len(), 1);
     promote(&replica);
 
     for _ in 0..5 {
-        assert_withheld(redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).try_lock().await);
+        assert_withheld(
+            redsync
+                .mutex("name")
+                .expiry(SHORT)
+                .timeout_factor(0.5)
+                .try_lock()
+                .await,
+        );
     }
 }
 
@@ -424,8 +577,15 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
     redsync.health_warnings().await.unwrap();
     promote(&replica);
 
-    let (took, locked) =
-        timed(timeout(DEADLINE, redsync.mutex("name").expiry(SHORT).timeout_factor(0.5).lock())).await;
+    let (took, locked) = timed(timeout(
+        DEADLINE,
+        redsync
+            .mutex("name")
+            .expiry(SHORT)
+            .timeout_factor(0.5)
+            .lock(),
+    ))
+    .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
     assert!(took < 4 * SECOND, "{took:?}");
@@ -433,15 +593,19 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_evicts_keys_causes_a_health_warning() {
-    let builder =
-        RedisServer::builder().config("maxmemory", "100mb").config("maxmemory-policy", "allkeys-lru");
+    let builder = RedisServer::builder()
+        .config("maxmemory", "100mb")
+        .config("maxmemory-policy", "allkeys-lru");
     let server = builder.start();
     let redsync = over([server.url()]);
 
     let health_warnings = redsync.health_warnings().await.unwrap();
 
     assert_eq!(health_warnings.len(), 1);
-    assert_contains(&health_warnings[0].to_string(), &[&server.url(), "allkeys-lru", "noeviction"]);
+    assert_contains(
+        &health_warnings[0].to_string(),
+        &[&server.url(), "allkeys-lru", "noeviction"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -457,11 +621,18 @@ async fn a_newly_started_server_behind_a_custom_client_does_not_vote() {
     let server = RedisServer::start();
     let client = PlainClient::connect(&server.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder().nodes(node).restart_guard(true).build().unwrap();
+    let redsync = Redsync::builder()
+        .nodes(node)
+        .restart_guard(true)
+        .build()
+        .unwrap();
 
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
 
-    assert!(matches!(error.nodes(), [NodeError::Withheld { wait: Some(_), .. }]), "{error}");
+    assert!(
+        matches!(error.nodes(), [NodeError::Withheld { wait: Some(_), .. }]),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -469,9 +640,21 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
     let server = RedisServer::start();
     let client = PlainClient::connect(&server.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder().nodes(node).restart_guard(true).build().unwrap();
+    let redsync = Redsync::builder()
+        .nodes(node)
+        .restart_guard(true)
+        .build()
+        .unwrap();
 
-    let locked = timeout(DEADLINE, redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).await;
+    let locked = timeout(
+        DEADLINE,
+        redsync
+            .mutex("name")
+            .expiry(SECOND)
+            .timeout_factor(0.25)
+            .lock(),
+    )
+    .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
 }
@@ -481,7 +664,9 @@ async fn known_uptime(redsync: &Redsync) -> Duration {
     let read = async {
         loop {
             // The first request may still find a closed connection.
-            if let Uptime::AtLeast(uptime) = redsync.inspect("name").await.unwrap().nodes()[0].uptime {
+            if let Uptime::AtLeast(uptime) =
+                redsync.inspect("name").await.unwrap().nodes()[0].uptime
+            {
                 return uptime;
             }
             tokio::time::sleep(SECOND / 100).await;
@@ -491,7 +676,11 @@ async fn known_uptime(redsync: &Redsync) -> Duration {
 }
 
 /// True if the client of `url` takes `event` for a failover of `server`, once it has reconnected.
-async fn counts_as_failover(server: &RedisServer, url: String, event: impl FnOnce(&RedisServer)) -> bool {
+async fn counts_as_failover(
+    server: &RedisServer,
+    url: String,
+    event: impl FnOnce(&RedisServer),
+) -> bool {
     let redsync = over([url]);
     // The uptime must have something to lose.
     tokio::time::sleep(SECOND.saturating_sub(known_uptime(&redsync).await)).await;
@@ -510,15 +699,24 @@ async fn counts_as_failover(server: &RedisServer, url: String, event: impl FnOnc
 fn back_up(server: &RedisServer) {
     let id = || {
         let info = server.info("replication");
-        info.lines().find(|line| line.starts_with("master_replid:")).unwrap().to_owned()
+        info.lines()
+            .find(|line| line.starts_with("master_replid:"))
+            .unwrap()
+            .to_owned()
     };
     let before = id();
 
     let mut connection = TcpStream::connect(server.address()).unwrap();
     connection.write_all(b"SYNC\r\n").unwrap();
 
-    wait_until("the server has a new replication id", DEADLINE, || id() != before);
-    assert!(server.info("replication").contains(&format!("master_replid2:{}", "0".repeat(40))));
+    wait_until("the server has a new replication id", DEADLINE, || {
+        id() != before
+    });
+    assert!(
+        server
+            .info("replication")
+            .contains(&format!("master_replid2:{}", "0".repeat(40)))
+    );
 }
 
 /// Makes `server` a replica for a moment, with `command`.
@@ -539,7 +737,10 @@ async fn a_backup_is_no_failover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_no_failover_behind_a_proxy() {
     let server = RedisServer::start();
-    let front = Front::before(&server, &[Quirk::Refuses("HELLO", "ERR unknown command 'hello'")]);
+    let front = Front::before(
+        &server,
+        &[Quirk::Refuses("HELLO", "ERR unknown command 'hello'")],
+    );
 
     assert!(!counts_as_failover(&server, front.url(), back_up).await);
 }
@@ -553,7 +754,10 @@ async fn a_backup_hides_no_failover() {
             back_up(server);
         };
 
-        assert!(counts_as_failover(&server, server.url(), event).await, "{command}");
+        assert!(
+            counts_as_failover(&server, server.url(), event).await,
+            "{command}"
+        );
     }
 }
 

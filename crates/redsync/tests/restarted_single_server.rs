@@ -1,5 +1,5 @@
-//! A single server that restarts, without the restart guard. A caller that has seen a holder does not trust
-//! it for one expiry.
+//! A single server that restarts, without the restart guard. A caller that has seen a holder does
+//! not trust it for one expiry.
 
 use std::time::Duration;
 
@@ -14,7 +14,12 @@ use crate::support::DEADLINE;
 const LONG: Duration = Duration::from_secs(300);
 
 async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
-    let redsync = Redsync::builder().urls(server.url()).prefix("app:").connect().await.unwrap();
+    let redsync = Redsync::builder()
+        .urls(server.url())
+        .prefix("app:")
+        .connect()
+        .await
+        .unwrap();
     redsync.mutex("name").expiry(expiry).timeout_factor(0.4)
 }
 
@@ -22,7 +27,9 @@ async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
 fn queue(server: &RedisServer, mutex: Mutex) -> JoinHandle<Result<Guard, Error>> {
     let before = server.waiting("app:name");
     let waiter = tokio::spawn(async move { mutex.lock().await });
-    wait_until("the caller waits", DEADLINE, || server.waiting("app:name") > before);
+    wait_until("the caller waits", DEADLINE, || {
+        server.waiting("app:name") > before
+    });
     waiter
 }
 
@@ -36,14 +43,27 @@ async fn assert_waits<T>(waiter: &JoinHandle<T>) {
 async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
     let server = RedisServer::start();
     let holder = mutex(&server, LONG).await.lock().await.unwrap();
-    let waiters = [queue(&server, mutex(&server, LONG).await), queue(&server, mutex(&server, LONG).await)];
+    let waiters = [
+        queue(&server, mutex(&server, LONG).await),
+        queue(&server, mutex(&server, LONG).await),
+    ];
 
     server.restart();
-    wait_until("one waiter has the key, and one waits", DEADLINE, || server.waiting("app:name") == 1);
+    wait_until("one waiter has the key, and one waits", DEADLINE, || {
+        server.waiting("app:name") == 1
+    });
 
     assert_waits(&waiters[0]).await;
     assert!(holder.is_valid() && !waiters[1].is_finished());
-    assert!(mutex(&server, LONG).await.try_lock().await.unwrap().is_none(), "a newcomer is held off");
+    assert!(
+        mutex(&server, LONG)
+            .await
+            .try_lock()
+            .await
+            .unwrap()
+            .is_none(),
+        "a newcomer is held off"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,12 +75,16 @@ async fn a_waiter_does_not_trust_the_lock_that_another_waiter_hands_to_it() {
         queue(&server, mutex(&server, LONG).await.owner("1")),
     ];
     server.restart();
-    wait_until("one waiter has the key, and one waits", DEADLINE, || server.waiting("app:name") == 1);
+    wait_until("one waiter has the key, and one waits", DEADLINE, || {
+        server.waiting("app:name") == 1
+    });
     let token = server.get("app:name").unwrap();
     let first = usize::from(redsync::Token::from_text(token).unwrap().owner() == Some("1"));
 
     waiters[first].abort();
-    wait_until("the other waiter has the key", DEADLINE, || server.waiting("app:name") == 0);
+    wait_until("the other waiter has the key", DEADLINE, || {
+        server.waiting("app:name") == 0
+    });
 
     assert_waits(&waiters[1 - first]).await;
 }
@@ -69,8 +93,10 @@ async fn a_waiter_does_not_trust_the_lock_that_another_waiter_hands_to_it() {
 async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
     let server = RedisServer::start();
     let redsync = Redsync::connect(server.url()).await.unwrap();
-    let polling =
-        redsync.mutex("name").expiry(LONG).wait(Wait::forever().retry_delay(Duration::from_millis(10)));
+    let polling = redsync
+        .mutex("name")
+        .expiry(LONG)
+        .wait(Wait::forever().retry_delay(Duration::from_millis(10)));
     let pool = redsync.semaphore("pool", 1).expiry(LONG);
     let (_holder, permit) = (polling.lock().await.unwrap(), pool.acquire().await.unwrap());
     let slot = permit.guards().iter().next().unwrap().name().to_string();
@@ -80,10 +106,14 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
     });
     let tries = server.command_count("set");
     let for_lock = tokio::spawn(async move { polling.lock().await });
-    wait_until("the caller polls", DEADLINE, || server.command_count("set") > tries + 10);
+    wait_until("the caller polls", DEADLINE, || {
+        server.command_count("set") > tries + 10
+    });
 
     server.restart();
-    wait_until("the server has granted the slot", DEADLINE, || server.get(&slot).is_some());
+    wait_until("the server has granted the slot", DEADLINE, || {
+        server.get(&slot).is_some()
+    });
 
     assert_waits(&for_lock).await;
     assert_waits(&for_slot).await;
@@ -92,12 +122,20 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
     let server = RedisServer::start();
-    let holder = mutex(&server, Duration::from_secs(2)).await.lock().await.unwrap();
+    let holder = mutex(&server, Duration::from_secs(2))
+        .await
+        .lock()
+        .await
+        .unwrap();
     let waiter = queue(&server, mutex(&server, Duration::from_secs(2)).await);
 
     server.restart();
 
-    let _next = timeout(2 * DEADLINE, waiter).await.unwrap().unwrap().unwrap();
+    let _next = timeout(2 * DEADLINE, waiter)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
     assert!(!holder.is_valid());
 }
 
@@ -108,7 +146,9 @@ async fn the_same_holder_on_the_restarted_server_ends_the_doubt() {
     let waiter = queue(&server, mutex(&server, LONG).await);
 
     server.restart();
-    wait_until("the waiter has renewed its entry", DEADLINE, || server.command_count("zadd") > 0);
+    wait_until("the waiter has renewed its entry", DEADLINE, || {
+        server.command_count("zadd") > 0
+    });
     holder.unlock().await.unwrap();
 
     drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
@@ -141,18 +181,28 @@ async fn a_new_server_and_a_new_connection_to_it_delay_no_hand_over() {
 async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
-    let election = async |url| Redsync::connect(url).await.unwrap().election("name").expiry(LONG);
+    let election = async |url| {
+        Redsync::connect(url)
+            .await
+            .unwrap()
+            .election("name")
+            .expiry(LONG)
+    };
     let _leader = election(server.url()).await.campaign().await.unwrap();
     let candidate = election(proxy.url()).await.wait(Duration::from_secs(2));
     let leads = tokio::spawn(async move { candidate.lead(|_| async {}).await });
-    wait_until("the candidate waits", DEADLINE, || server.waiting("name") == 1);
+    wait_until("the candidate waits", DEADLINE, || {
+        server.waiting("name") == 1
+    });
 
     proxy.refuse();
     server.restart();
     // Until the wait has ended, and `lead` has begun another.
     sleep(Duration::from_millis(2_100)).await;
     proxy.pass();
-    wait_until("the server has granted the lock", DEADLINE, || server.command_count("set") > 0);
+    wait_until("the server has granted the lock", DEADLINE, || {
+        server.command_count("set") > 0
+    });
 
     assert_waits(&leads).await;
 }
@@ -160,9 +210,19 @@ async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_beside_the_holder() {
     let server = RedisServer::start();
-    let pool = Redsync::connect(server.url()).await.unwrap().semaphore("pool", 1).expiry(LONG);
+    let pool = Redsync::connect(server.url())
+        .await
+        .unwrap()
+        .semaphore("pool", 1)
+        .expiry(LONG);
     let _permit = pool.acquire().await.unwrap();
-    let lines = || server.keys().iter().filter(|key| key.ends_with(":line")).count();
+    let lines = || {
+        server
+            .keys()
+            .iter()
+            .filter(|key| key.ends_with(":line"))
+            .count()
+    };
     let wait_for = |what, has_arrived: &dyn Fn() -> bool| {
         let pool = pool.clone();
         let waiter = tokio::spawn(async move { pool.acquire().await });

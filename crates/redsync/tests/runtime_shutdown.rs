@@ -1,4 +1,5 @@
-//! Runtimes that end before their guards, processes that end with guards alive, and guards without async.
+//! Runtimes that end before their guards, processes that end with guards alive, and guards without
+//! async.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -22,7 +23,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Pairs of a current-thread and a multi-thread runtime, in both orders.
 fn runtimes() -> [[Runtime; 2]; 2] {
     let one = || Builder::new_current_thread().enable_all().build().unwrap();
-    let several = || Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let several = || {
+        Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap()
+    };
     [[one(), several()], [several(), one()]]
 }
 
@@ -35,7 +42,10 @@ fn in_time<T: Send + 'static>(action: impl FnOnce() -> T + Send + 'static) -> T 
         output
     });
     let waited = ended.recv_timeout(DEADLINE);
-    assert!(waited != Err(mpsc::RecvTimeoutError::Timeout), "the action hangs");
+    assert!(
+        waited != Err(mpsc::RecvTimeoutError::Timeout),
+        "the action hangs"
+    );
     thread.join().expect("the action does not panic")
 }
 
@@ -43,7 +53,13 @@ fn in_time<T: Send + 'static>(action: impl FnOnce() -> T + Send + 'static) -> T 
 fn orphan(runtime: Runtime, server: &RedisServer, expiry: Duration) -> Guard {
     let guard = runtime.block_on(async {
         let redsync = connect_to(server).await;
-        redsync.mutex("name").expiry(expiry).timeout_factor(0.25).lock().await.unwrap()
+        redsync
+            .mutex("name")
+            .expiry(expiry)
+            .timeout_factor(0.25)
+            .lock()
+            .await
+            .unwrap()
     });
     drop(runtime);
     guard
@@ -58,7 +74,10 @@ fn a_runtime_that_ends_while_guards_are_renewed_neither_panics_nor_hangs() {
                 let redsync = connect(&servers).await;
                 let mut guards = Vec::new();
                 for number in 0..50 {
-                    let mutex = redsync.mutex(number.to_string()).expiry(SECOND / 2).timeout_factor(0.5);
+                    let mutex = redsync
+                        .mutex(number.to_string())
+                        .expiry(SECOND / 2)
+                        .timeout_factor(0.5);
                     guards.push(mutex.lock().await.unwrap());
                 }
                 servers.iter().for_each(RedisServer::pause);
@@ -79,7 +98,9 @@ fn a_guard_whose_runtime_has_ended_stays_valid_until_its_end() {
         let end = guard.valid_until();
 
         assert!(guard.is_valid() || SystemClock.now() >= end);
-        wait_until("the guard's time is over", DEADLINE, || SystemClock.now() >= end);
+        wait_until("the guard's time is over", DEADLINE, || {
+            SystemClock.now() >= end
+        });
 
         assert!(!guard.is_valid());
     }
@@ -93,19 +114,28 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
     // The number of guards tells this test's warning from those of others.
     let _guards = runtime.block_on(async {
         let names = (0..37).map(|number| format!("name-{number}"));
-        let guards = connect_to(&server).await.lock_all(names).expiry(60 * SECOND).lock().await.unwrap();
+        let guards = connect_to(&server)
+            .await
+            .lock_all(names)
+            .expiry(60 * SECOND)
+            .lock()
+            .await
+            .unwrap();
         // Lets the task that renews them start.
         tokio::task::yield_now().await;
         guards
     });
     let is_ours = |warning: &String| {
-        warning.contains("the runtime that renewed guards has ended") && warning.contains("guards=37 ")
+        warning.contains("the runtime that renewed guards has ended")
+            && warning.contains("guards=37 ")
     };
     assert!(!all_warnings().iter().any(is_ours));
 
     drop(runtime);
 
-    wait_until("the library warns", DEADLINE, || all_warnings().iter().any(is_ours));
+    wait_until("the library warns", DEADLINE, || {
+        all_warnings().iter().any(is_ours)
+    });
 }
 
 fn warnings_of_drop(guard: Guard) -> usize {
@@ -119,7 +149,10 @@ fn a_guard_dropped_after_its_runtime_is_released() {
         let guard = orphan(runtime, &server, 60 * SECOND);
         let end = || {
             let began = Stopwatch::start();
-            assert!(warnings_of_drop(guard) == 0 || began.elapsed() >= END_WAIT, "the drop warns");
+            assert!(
+                warnings_of_drop(guard) == 0 || began.elapsed() >= END_WAIT,
+                "the drop warns"
+            );
         };
 
         assert_done_after(end, || server.get("name").is_none());
@@ -147,7 +180,9 @@ fn a_guard_dropped_after_its_runtime_is_released_while_another_runtime_idles() {
 
         drop(guard);
 
-        wait_until("the lock is released", DEADLINE, || server.get("name").is_none());
+        wait_until("the lock is released", DEADLINE, || {
+            server.get("name").is_none()
+        });
     }
 }
 
@@ -166,10 +201,19 @@ fn the_lost_signal_completes_on_time_in_another_runtime_after_the_first_has_ende
 
 #[test]
 fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stalled() {
-    let [first, another] = [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
+    let [first, another] =
+        [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
     let server = RedisServer::start();
     let redsync = first.block_on(connect_to(&server));
-    let guard = first.block_on(redsync.mutex("name").expiry(SECOND).timeout_factor(0.25).lock()).unwrap();
+    let guard = first
+        .block_on(
+            redsync
+                .mutex("name")
+                .expiry(SECOND)
+                .timeout_factor(0.25)
+                .lock(),
+        )
+        .unwrap();
     server.pause();
 
     // No thread drives the first runtime any more, but it still exists.
@@ -177,7 +221,8 @@ fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stall
     let late = SystemClock.now().saturating_since(guard.valid_until());
 
     assert!(lost.is_ok());
-    // Far more than a busy machine needs. The time-out would also poll the signal, after three seconds.
+    // Far more than a busy machine needs. The time-out would also poll the signal, after three
+    // seconds.
     assert!(late < SECOND, "{late:?} late");
     drop(first);
 }
@@ -198,7 +243,9 @@ fn a_runtime_that_awaits_the_lost_signal_takes_over_renewal_after_the_first_has_
 /// Drives `runtime` until the guard has been renewed twice. Does not use the library in it.
 fn await_renewals_in(runtime: &Runtime, guard: &Arc<Guard>) {
     let guard = Arc::clone(guard);
-    runtime.block_on(runtime.spawn_blocking(move || await_renewals(&guard))).unwrap();
+    runtime
+        .block_on(runtime.spawn_blocking(move || await_renewals(&guard)))
+        .unwrap();
 }
 
 #[test]
@@ -207,7 +254,13 @@ fn a_runtime_that_awaits_the_lost_signal_takes_over_renewal_when_the_first_ends(
         let server = RedisServer::start();
         let guard = Arc::new(runtime.block_on(async {
             let redsync = connect_to(&server).await;
-            redsync.mutex("name").expiry(RENEWED).timeout_factor(0.25).lock().await.unwrap()
+            redsync
+                .mutex("name")
+                .expiry(RENEWED)
+                .timeout_factor(0.25)
+                .lock()
+                .await
+                .unwrap()
         }));
         another.spawn(guard.lost());
         // The other runtime polls the signal while the first one still exists.
@@ -251,19 +304,30 @@ impl Drop for Process {
 
 /// The part of the child process: it takes locks and ends with guards alive.
 fn end_with_guards_alive(way: &str, url: &str) {
-    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     let guards = runtime.block_on(async {
         let redsync = redsync::Redsync::connect([url]).await.unwrap();
         let mut guards = Vec::new();
         for number in 0..10 {
-            let mutex = redsync.mutex(format!("{way} {number}")).expiry(SECOND).timeout_factor(0.25);
+            let mutex = redsync
+                .mutex(format!("{way} {number}"))
+                .expiry(SECOND)
+                .timeout_factor(0.25);
             guards.push(mutex.lock().await.unwrap());
         }
         guards
     });
     let redsync = blocking::Redsync::connect([url]).unwrap();
-    let without_async =
-        redsync.mutex(format!("{way} without async")).expiry(SECOND).timeout_factor(0.25).lock().unwrap();
+    let without_async = redsync
+        .mutex(format!("{way} without async"))
+        .expiry(SECOND)
+        .timeout_factor(0.25)
+        .lock()
+        .unwrap();
     // Until renewals have started.
     thread::sleep(SECOND / 2);
 
@@ -289,14 +353,23 @@ fn assert_ends(way: &str, test: &str) {
     let server = RedisServer::start();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", &format!("runtime_shutdown::{test}"), "--nocapture"])
+        .args([
+            "--exact",
+            &format!("runtime_shutdown::{test}"),
+            "--nocapture",
+        ])
         .env(ENDING, format!("{} {way}", server.url()));
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut written = BufReader::new(process.0.stdout.take().unwrap()).lines();
-    assert!(written.any(|line| line.unwrap() == "@ending"), "the child process reaches its end");
+    assert!(
+        written.any(|line| line.unwrap() == "@ending"),
+        "the child process reaches its end"
+    );
     let began = Stopwatch::start();
 
-    wait_until("the child process ends", DEADLINE, || process.0.try_wait().unwrap().is_some());
+    wait_until("the child process ends", DEADLINE, || {
+        process.0.try_wait().unwrap().is_some()
+    });
 
     assert_eq!(process.0.wait().unwrap().code(), Some(0));
     assert!(began.net() < 2 * SECOND, "{:?}", began.elapsed());
@@ -304,29 +377,46 @@ fn assert_ends(way: &str, test: &str) {
 
 #[test]
 fn a_process_that_exits_with_guards_alive_exits_promptly() {
-    assert_ends("at once", "a_process_that_exits_with_guards_alive_exits_promptly");
+    assert_ends(
+        "at once",
+        "a_process_that_exits_with_guards_alive_exits_promptly",
+    );
 }
 
 #[test]
 fn a_process_whose_runtime_ends_before_its_guards_exits_normally() {
-    assert_ends("with its runtime", "a_process_whose_runtime_ends_before_its_guards_exits_normally");
+    assert_ends(
+        "with its runtime",
+        "a_process_whose_runtime_ends_before_its_guards_exits_normally",
+    );
 }
 
 #[test]
 fn a_process_that_leaks_its_guards_and_runtime_exits_normally() {
-    assert_ends("without its runtime", "a_process_that_leaks_its_guards_and_runtime_exits_normally");
+    assert_ends(
+        "without its runtime",
+        "a_process_that_leaks_its_guards_and_runtime_exits_normally",
+    );
 }
 
 #[test]
 fn a_process_that_drops_its_runtime_before_its_guards_exits_normally() {
-    assert_ends("in order", "a_process_that_drops_its_runtime_before_its_guards_exits_normally");
+    assert_ends(
+        "in order",
+        "a_process_that_drops_its_runtime_before_its_guards_exits_normally",
+    );
 }
 
 /// Fails unless a guard without async is renewed while this thread is blocked.
 fn assert_a_blocking_guard_is_renewed() {
     let server = RedisServer::start();
     let redsync = blocking::Redsync::connect([server.url()]).unwrap();
-    let guard = redsync.mutex("name").expiry(RENEWED).timeout_factor(0.25).lock().unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(RENEWED)
+        .timeout_factor(0.25)
+        .lock()
+        .unwrap();
     drop(redsync);
 
     await_later_ends(|| guard.valid_until());
@@ -346,28 +436,42 @@ async fn a_blocking_guard_renews_itself_inside_a_blocked_current_thread_runtime(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_blocking_guard_renews_itself_inside_a_task_of_a_multi_thread_runtime() {
-    tokio::spawn(async { assert_a_blocking_guard_is_renewed() }).await.unwrap();
+    tokio::spawn(async { assert_a_blocking_guard_is_renewed() })
+        .await
+        .unwrap();
 }
 
-/// Fails unless the library calls `on_lost` exactly at the end of a guard without async, while all servers
-/// hang. The clock stops there, so no later time-out can cause the call.
+/// Fails unless the library calls `on_lost` exactly at the end of a guard without async, while all
+/// servers hang. The clock stops there, so no later time-out can cause the call.
 fn assert_a_blocking_loss_is_on_time() {
     const MOMENT: Duration = Duration::from_millis(1);
     let (servers, clock) = (servers(3), DrivenClock::new());
-    let builder = redsync::Redsync::builder().restart_guard(false).clock(clock.clone());
-    let redsync = blocking::Redsync::build(builder.urls(servers.iter().map(RedisServer::url))).unwrap();
+    let builder = redsync::Redsync::builder()
+        .restart_guard(false)
+        .clock(clock.clone());
+    let redsync =
+        blocking::Redsync::build(builder.urls(servers.iter().map(RedisServer::url))).unwrap();
     let (reported, lost) = mpsc::channel();
-    let guard = redsync.mutex("name").on_lost(move |_| reported.send(()).unwrap()).lock().unwrap();
+    let guard = redsync
+        .mutex("name")
+        .on_lost(move |_| reported.send(()).unwrap())
+        .lock()
+        .unwrap();
     servers.iter().for_each(RedisServer::pause);
 
     clock.advance(guard.remaining() - MOMENT);
     // Meanwhile a renewal starts, and gets no reply.
-    assert!(lost.recv_timeout(SECOND / 5).is_err(), "the loss was reported before valid_until");
+    assert!(
+        lost.recv_timeout(SECOND / 5).is_err(),
+        "the loss was reported before valid_until"
+    );
     clock.advance(MOMENT);
 
-    lost.recv_timeout(DEADLINE).expect("the library calls on_lost");
+    lost.recv_timeout(DEADLINE)
+        .expect("the library calls on_lost");
     assert!(!guard.is_valid());
-    // The servers still hang, and the clock stands still. The client's thread must end all the same.
+    // The servers still hang, and the clock stands still. The client's thread must end all the
+    // same.
     in_time(move || drop((guard, redsync)));
     servers.iter().for_each(RedisServer::resume);
 }
@@ -396,8 +500,14 @@ fn the_end_of_a_blocking_thread_releases_no_lock_of_a_closing_runtime() {
 
     let server = RedisServer::start();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let guard =
-        runtime.block_on(async { connect_to(&server).await.mutex("name").expiry(300 * SECOND).lock().await });
+    let guard = runtime.block_on(async {
+        connect_to(&server)
+            .await
+            .mutex("name")
+            .expiry(300 * SECOND)
+            .lock()
+            .await
+    });
     let (closing, is_closing) = std::sync::mpsc::channel();
     let (dropped, is_dropped) = std::sync::mpsc::channel();
     let handshake = Handshake(closing, is_dropped);

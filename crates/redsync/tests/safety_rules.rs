@@ -23,12 +23,19 @@ const DRIFT: Duration = Duration::from_millis(82);
 fn over(nodes: usize) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let clock = DrivenClock::new();
     clock.advance(1000 * MILLIS);
-    let nodes: Vec<Scripted> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
-    let redsync = Redsync::builder().clock(clock.clone()).nodes(nodes.clone()).build().unwrap();
+    let nodes: Vec<Scripted> = (0..nodes)
+        .map(|_| Scripted::with_clock(clock.clone()))
+        .collect();
+    let redsync = Redsync::builder()
+        .clock(clock.clone())
+        .nodes(nodes.clone())
+        .build()
+        .unwrap();
     (clock, nodes, redsync)
 }
 
-/// Advances the clock by `going` before `node` applies a request, and by `coming` before its answer arrives.
+/// Advances the clock by `going` before `node` applies a request, and by `coming` before its answer
+/// arrives.
 fn delay(node: &Scripted, clock: &DrivenClock, going: Duration, coming: Duration) {
     let clock = clock.clone();
     node.on(Kind::ALL, move |_, apply| {
@@ -55,8 +62,8 @@ fn gate(node: &Scripted) -> Arc<Semaphore> {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn the_clock_counts_suspended_time() {
-    // A time namespace shifts the boot time clock but not the monotonic clock. To the process inside, the
-    // machine seems to have been suspended for a day.
+    // A time namespace shifts the boot time clock but not the monotonic clock. To the process
+    // inside, the machine seems to have been suspended for a day.
     const INSIDE: &str = "REDSYNC_TEST_INSIDE_TIME_NAMESPACE";
     const DAY: u64 = 86_400;
     let now = SystemClock.now().as_nanos() / 1_000_000_000;
@@ -70,7 +77,13 @@ fn the_clock_counts_suspended_time() {
     }
     let test = std::env::current_exe().unwrap();
     let run = std::process::Command::new("unshare")
-        .args(["--user", "--map-root-user", "--time", "--boottime", &DAY.to_string()])
+        .args([
+            "--user",
+            "--map-root-user",
+            "--time",
+            "--boottime",
+            &DAY.to_string(),
+        ])
         .arg(test)
         .args(["--exact", "safety_rules::the_clock_counts_suspended_time"])
         .env(INSIDE, now.to_string())
@@ -82,7 +95,11 @@ fn the_clock_counts_suspended_time() {
         eprintln!("a suspended day could not be staged here: {error}");
         return;
     }
-    assert!(output.status.success(), "{}{error}", String::from_utf8_lossy(&output.stdout));
+    assert!(
+        output.status.success(),
+        "{}{error}",
+        String::from_utf8_lossy(&output.stdout)
+    );
 }
 
 #[tokio::test]
@@ -108,7 +125,10 @@ async fn validity_counts_from_before_the_first_byte() {
 #[tokio::test]
 async fn the_client_releases_a_majority_that_granted_too_late() {
     let (clock, nodes, redsync) = over(1);
-    let mutex = redsync.mutex("name").expiry(100 * MILLIS).wait(Wait::tries(1));
+    let mutex = redsync
+        .mutex("name")
+        .expiry(100 * MILLIS)
+        .wait(Wait::tries(1));
     delay(&nodes[0], &clock, Duration::ZERO, 98 * MILLIS);
 
     let error = mutex.lock().await.unwrap_err();
@@ -126,7 +146,10 @@ async fn a_lock_needs_a_majority_of_leases() {
         for node in &nodes[..blocked] {
             node.disconnects(Kind::ALL);
         }
-        assert!(redsync.mutex("name").try_lock().await.is_err(), "{blocked} of {nodes_in_all} failed");
+        assert!(
+            redsync.mutex("name").try_lock().await.is_err(),
+            "{blocked} of {nodes_in_all} failed"
+        );
     }
 }
 
@@ -140,7 +163,10 @@ async fn valid_until_is_the_mth_largest_lease_end() {
     clock.advance(1000 * MILLIS);
     nodes[0].disconnects(Kind::ALL);
     nodes[1].disconnects(Kind::ALL);
-    assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::NoQuorum);
+    assert_eq!(
+        guard.extend().await.unwrap_err().kind(),
+        ErrorKind::NoQuorum
+    );
     settle().await;
     assert_eq!(guard.valid_until(), first);
 
@@ -163,7 +189,11 @@ async fn a_node_that_answered_taken_receives_no_release() {
 
     let releases: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Release)).collect();
     assert_eq!(releases, [0, 1, 1]);
-    other.mutex("name").release(&lease).await.expect("the other client's lease is unchanged");
+    other
+        .mutex("name")
+        .release(&lease)
+        .await
+        .expect("the other client's lease is unchanged");
 }
 
 #[tokio::test]
@@ -193,7 +223,10 @@ async fn a_refused_attempt_releases_every_lease() {
     assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
     settle().await;
 
-    assert!(is_free(&nodes[2]).await, "the client must release the third node's lease");
+    assert!(
+        is_free(&nodes[2]).await,
+        "the client must release the third node's lease"
+    );
 }
 
 #[tokio::test]
@@ -205,12 +238,19 @@ async fn the_client_releases_a_lease_granted_after_the_release() {
     guard.unlock().await.unwrap();
     clock.advance(5 * MILLIS);
     settle().await;
-    assert_eq!(slow.count(Kind::Release), 1, "the node received one release before it granted");
+    assert_eq!(
+        slow.count(Kind::Release),
+        1,
+        "the node received one release before it granted"
+    );
 
     gate.add_permits(1);
     settle().await;
 
-    assert!(is_free(slow).await, "the client must release the late lease");
+    assert!(
+        is_free(slow).await,
+        "the client must release the late lease"
+    );
 }
 
 #[tokio::test]
@@ -221,7 +261,10 @@ async fn a_failed_extension_releases_nothing() {
         node.disconnects(Kind::ALL);
     }
 
-    assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::NoQuorum);
+    assert_eq!(
+        guard.extend().await.unwrap_err().kind(),
+        ErrorKind::NoQuorum
+    );
     settle().await;
 
     assert!(guard.is_valid());
@@ -244,7 +287,11 @@ async fn every_try_draws_a_new_token() {
     }
 
     assert!(trying.await.unwrap().is_err());
-    let mut tokens: Vec<_> = nodes[0].requests(Kind::LOCK).into_iter().map(|asked| asked.token).collect();
+    let mut tokens: Vec<_> = nodes[0]
+        .requests(Kind::LOCK)
+        .into_iter()
+        .map(|asked| asked.token)
+        .collect();
     assert_eq!(tokens.len(), 4);
     tokens.sort_unstable();
     tokens.dedup();
@@ -276,11 +323,16 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
     let lost = tokio::spawn(guard.lost());
     // In steps, so that renewals start and hang.
     while guard.remaining() > MILLIS {
-        clock.advance(MILLIS * 100.min(guard.remaining().as_millis().saturating_sub(1).max(1) as u32));
+        clock.advance(
+            MILLIS * 100.min(guard.remaining().as_millis().saturating_sub(1).max(1) as u32),
+        );
         settle().await;
     }
     assert!(!lost.is_finished(), "the signal completed early");
-    assert!(nodes.iter().all(|node| node.count(Kind::Extend) > 1), "the client tried to renew");
+    assert!(
+        nodes.iter().all(|node| node.count(Kind::Extend) > 1),
+        "the client tried to renew"
+    );
 
     clock.advance(guard.remaining());
     settle().await;
@@ -342,7 +394,11 @@ async fn run_does_not_poll_work_after_the_loss() {
 
     let ended = running.as_mut().poll(&mut context);
     assert!(matches!(ended, std::task::Poll::Ready(Err(_))), "{ended:?}");
-    assert_eq!(polls.load(Ordering::SeqCst), 1, "the work was polled after the loss");
+    assert_eq!(
+        polls.load(Ordering::SeqCst),
+        1,
+        "the work was polled after the loss"
+    );
 }
 
 #[tokio::test]
@@ -361,10 +417,16 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
     for node in &nodes[..2] {
-        node.direct.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
+        node.direct
+            .release(guard.name(), guard.token(), Succession::HandOver)
+            .await
+            .unwrap();
     }
 
-    assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::AlreadyExpired);
+    assert_eq!(
+        guard.extend().await.unwrap_err().kind(),
+        ErrorKind::AlreadyExpired
+    );
     settle().await;
 
     assert!(!guard.is_valid());
@@ -381,17 +443,32 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
 async fn a_guard_retakes_a_lease_while_a_majority_is_valid() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
-    nodes[2].direct.release(guard.name(), guard.token(), Succession::HandOver).await.unwrap();
+    nodes[2]
+        .direct
+        .release(guard.name(), guard.token(), Succession::HandOver)
+        .await
+        .unwrap();
 
     guard.extend().await.unwrap();
     settle().await;
 
-    assert!(nodes[2].direct.inspect(guard.name()).await.unwrap().holder.is_some());
+    assert!(
+        nodes[2]
+            .direct
+            .inspect(guard.name())
+            .await
+            .unwrap()
+            .holder
+            .is_some()
+    );
 }
 
 #[tokio::test]
 async fn on_lost_is_called_once_if_unlock_finds_the_loss() {
-    assert_eq!(calls_of_on_lost(async |guard| _ = guard.unlock().await.unwrap_err()).await, 1);
+    assert_eq!(
+        calls_of_on_lost(async |guard| _ = guard.unlock().await.unwrap_err()).await,
+        1
+    );
 }
 
 #[tokio::test]
@@ -405,7 +482,9 @@ async fn calls_of_on_lost(ends: impl AsyncFnOnce(Guard)) -> usize {
     let (clock, _, redsync) = over(1);
     let calls = Arc::new(AtomicUsize::new(0));
     let ours = Arc::clone(&calls);
-    let mutex = redsync.mutex("name").on_lost(move |_| _ = ours.fetch_add(1, Ordering::SeqCst));
+    let mutex = redsync
+        .mutex("name")
+        .on_lost(move |_| _ = ours.fetch_add(1, Ordering::SeqCst));
     let guard = mutex.lock().await.unwrap();
     settle().await;
 
@@ -450,11 +529,18 @@ async fn the_client_releases_a_lock_granted_after_a_shutdown() {
     settle().await;
 
     assert_eq!(locked.unwrap_err().kind(), ErrorKind::ShutDown);
-    assert!(is_free(&nodes[0]).await, "the client must release the lease");
+    assert!(
+        is_free(&nodes[0]).await,
+        "the client must release the lease"
+    );
 }
 
 async fn is_free(node: &Scripted) -> bool {
-    let look = node.direct.inspect(&LockName::new("name").unwrap()).await.unwrap();
+    let look = node
+        .direct
+        .inspect(&LockName::new("name").unwrap())
+        .await
+        .unwrap();
     look.holder.is_none() && look.waiting == 0
 }
 
@@ -463,7 +549,9 @@ async fn is_free(node: &Scripted) -> bool {
 /// Three nodes, two of them with this `uptime`, and a client with the restart guard on.
 fn restarted(uptime: Uptime) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let (clock, nodes, redsync) = over(3);
-    nodes[..2].iter().for_each(|node| node.reports_uptime(move || ready(Ok(uptime))));
+    nodes[..2]
+        .iter()
+        .for_each(|node| node.reports_uptime(move || ready(Ok(uptime))));
     (clock, nodes, redsync)
 }
 
@@ -483,16 +571,34 @@ async fn a_restarted_node_votes_after_expiry_plus_drift() {
     assert_eq!(withheld(&error), [Some(NANOSECOND); 2], "{error}");
 
     let (_, _, redsync) = restarted(Uptime::AtLeast(EXPIRY + DRIFT));
-    assert!(redsync.mutex("name").try_lock().await.unwrap().expect("the lock is free").is_valid());
+    assert!(
+        redsync
+            .mutex("name")
+            .try_lock()
+            .await
+            .unwrap()
+            .expect("the lock is free")
+            .is_valid()
+    );
 }
 
 #[tokio::test]
 async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
     let (_, _, redsync) = restarted(Uptime::AtLeast(1_000 * MILLIS));
 
-    let error = redsync.mutex("name").expiry(10_000 * MILLIS).drift_factor(0.5).try_lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .expiry(10_000 * MILLIS)
+        .drift_factor(0.5)
+        .try_lock()
+        .await
+        .unwrap_err();
 
-    assert_eq!(withheld(&error), [Some((10_000 + 5_000 + 2 - 1_000) * MILLIS); 2], "{error}");
+    assert_eq!(
+        withheld(&error),
+        [Some((10_000 + 5_000 + 2 - 1_000) * MILLIS); 2],
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -504,7 +610,15 @@ async fn a_node_without_an_uptime_does_not_vote() {
 
     assert_eq!(withheld(&error), [None; 2], "{error}");
     assert_contains(&error.to_string(), &["does not report its uptime"]);
-    assert!(redsync.mutex("name").restart_guard(false).try_lock().await.unwrap().is_some());
+    assert!(
+        redsync
+            .mutex("name")
+            .restart_guard(false)
+            .try_lock()
+            .await
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[tokio::test]
@@ -515,7 +629,12 @@ async fn an_attempt_from_the_quarantine_does_not_count_the_vote() {
     clock.advance(EXPIRY + DRIFT - NANOSECOND);
     delay(&nodes[0], &clock, Duration::ZERO, 20 * MILLIS);
 
-    let error = redsync.mutex("name").restart_guard(true).try_lock().await.unwrap_err();
+    let error = redsync
+        .mutex("name")
+        .restart_guard(true)
+        .try_lock()
+        .await
+        .unwrap_err();
 
     assert_eq!(withheld(&error), [Some(Duration::ZERO)], "{error}");
 }
@@ -536,7 +655,9 @@ async fn the_client_releases_the_lease_of_a_withheld_vote() {
 async fn restarted_nodes_extend_a_valid_guard() {
     let (_, nodes, redsync) = over(3);
     let guard = redsync.mutex("name").lock().await.unwrap();
-    nodes.iter().for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
+    nodes
+        .iter()
+        .for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
 
     guard.extend().await.expect("the leases are still valid");
 }
@@ -544,7 +665,9 @@ async fn restarted_nodes_extend_a_valid_guard() {
 #[tokio::test]
 async fn a_polling_caller_gives_up_on_nodes_that_never_vote() {
     let (clock, nodes, redsync) = over(3);
-    nodes.iter().for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
+    nodes
+        .iter()
+        .for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
     let mutex = redsync.mutex("name").wait(Wait::tries(2));
     let locking = tokio::spawn(async move { mutex.lock().await });
 
@@ -555,5 +678,8 @@ async fn a_polling_caller_gives_up_on_nodes_that_never_vote() {
 
     assert!(locking.is_finished(), "the wait never ends");
     let error = locking.await.unwrap().unwrap_err();
-    assert!(matches!(error.nodes(), [NodeError::Withheld { .. }, ..]), "{error}");
+    assert!(
+        matches!(error.nodes(), [NodeError::Withheld { .. }, ..]),
+        "{error}"
+    );
 }

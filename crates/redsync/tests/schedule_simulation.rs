@@ -1,5 +1,5 @@
-//! Three machines call a job with a schedule, through mishaps. The judge knows which time each call was meant
-//! for, and never asks redsync.
+//! Three machines call a job with a schedule, through mishaps. The judge knows which time each call
+//! was meant for, and never asks redsync.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -33,7 +33,9 @@ type Schedule = (&'static str, fn(u64) -> bool);
 
 const SCHEDULES: [Schedule; 5] = [
     ("30 2 * * *", |minute| minute % 1_440 == 150),
-    ("0 9,17 * * 1-5", |minute| [540, 1_020].contains(&(minute % 1_440)) && minute / 1_440 % 7 < 5),
+    ("0 9,17 * * 1-5", |minute| {
+        [540, 1_020].contains(&(minute % 1_440)) && minute / 1_440 % 7 < 5
+    }),
     ("@hourly", |minute| minute % 60 == 0),
     ("*/7 * * * *", |minute| minute % 60 % 7 == 0),
     ("* * * * *", |_| true),
@@ -46,11 +48,17 @@ type Runs = BTreeMap<u64, Vec<bool>>;
 
 #[tokio::test(start_paused = true)]
 async fn each_time_runs_once_despite_delays_starts_by_hand_and_deployments() {
-    for story in [Story::Delays, Story::StartsByHand, Story::Deployments, Story::Failures] {
+    for story in [
+        Story::Delays,
+        Story::StartsByHand,
+        Story::Deployments,
+        Story::Failures,
+    ] {
         each_case(story, |case, at_most_once, runs| {
             let may_miss = at_most_once && story == Story::Failures;
             assert!(
-                runs.values().all(|runs| runs == &[false] || may_miss && runs.is_empty()),
+                runs.values()
+                    .all(|runs| runs == &[false] || may_miss && runs.is_empty()),
                 "{case}: {runs:?}"
             );
         })
@@ -61,16 +69,23 @@ async fn each_time_runs_once_despite_delays_starts_by_hand_and_deployments() {
 #[tokio::test(start_paused = true)]
 async fn each_time_runs_once_on_machines_with_wrong_clocks() {
     each_case(Story::WrongClocks, |case, _, runs| {
-        assert!(runs.values().all(|runs| runs == &[false]), "{case}: {runs:?}");
+        assert!(
+            runs.values().all(|runs| runs == &[false]),
+            "{case}: {runs:?}"
+        );
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_lost_data_a_time_runs_twice_only_as_a_guess_and_at_most_once_misses_one_time_at_most() {
+async fn after_lost_data_a_time_runs_twice_only_as_a_guess_and_at_most_once_misses_one_time_at_most()
+ {
     each_case(Story::LostData, |case, at_most_once, runs| {
         let missed = runs.values().filter(|runs| runs.is_empty()).count();
-        let repeats: Vec<bool> = runs.values().flat_map(|runs| runs.iter().skip(1).copied()).collect();
+        let repeats: Vec<bool> = runs
+            .values()
+            .flat_map(|runs| runs.iter().skip(1).copied())
+            .collect();
         match at_most_once {
             true => assert!(
                 repeats.is_empty() && missed <= usize::from(case.contains("* * * *")),
@@ -89,7 +104,14 @@ async fn each_case(story: Story, judge: impl Fn(&str, bool, &Runs)) {
                 "{story:?}, {}, seed {seed}, {nodes} nodes, at most once: {at_most_once}",
                 schedule.0
             );
-            let runs = simulate(story, schedule, nodes, at_most_once, StdRng::seed_from_u64(seed)).await;
+            let runs = simulate(
+                story,
+                schedule,
+                nodes,
+                at_most_once,
+                StdRng::seed_from_u64(seed),
+            )
+            .await;
             judge(&case, at_most_once, &runs);
         }
     }
@@ -102,22 +124,37 @@ async fn simulate(
     at_most_once: bool,
     mut rng: StdRng,
 ) -> Runs {
-    let plan: Vec<u64> =
-        (10..).filter(|minute| has(*minute)).map(|minute| minute * 60).take(TIMES + 1).collect();
+    let plan: Vec<u64> = (10..)
+        .filter(|minute| has(*minute))
+        .map(|minute| minute * 60)
+        .take(TIMES + 1)
+        .collect();
     // The moment after this share of the gap that follows a time.
-    let after =
-        |index: usize, share: f64| plan[index] as f64 + share * (plan[index + 1] - plan[index]) as f64;
+    let after = |index: usize, share: f64| {
+        plan[index] as f64 + share * (plan[index + 1] - plan[index]) as f64
+    };
     let calendar = Calendar::new();
     let nodes = calendar.nodes(nodes);
-    let runs = Arc::new(Mutex::new(plan[..TIMES].iter().map(|time| (*time, Vec::new())).collect::<Runs>()));
+    let runs = Arc::new(Mutex::new(
+        plan[..TIMES]
+            .iter()
+            .map(|time| (*time, Vec::new()))
+            .collect::<Runs>(),
+    ));
     let call = |job: &Once, meant: u64, fails: bool| {
         let (job, runs) = (job.clone(), Arc::clone(&runs));
         async move {
-            let Ok(Some(turn)) = job.begin().await else { return };
+            let Ok(Some(turn)) = job.begin().await else {
+                return;
+            };
             assert_eq!(turn.scheduled().as_secs(), START + meant);
             sleep(Duration::from_secs(2)).await;
             if !fails {
-                runs.lock().unwrap().entry(meant).or_default().push(turn.guess().is_some());
+                runs.lock()
+                    .unwrap()
+                    .entry(meant)
+                    .or_default()
+                    .push(turn.guess().is_some());
                 turn.finish().await.unwrap();
             }
         }
@@ -129,16 +166,27 @@ async fn simulate(
         } else {
             0
         });
-        let job = clock.client(&nodes).once_at("job", format!("TZ=UTC {text}"));
-        let job = if at_most_once { job.at_most_once() } else { job };
+        let job = clock
+            .client(&nodes)
+            .once_at("job", format!("TZ=UTC {text}"));
+        let job = if at_most_once {
+            job.at_most_once()
+        } else {
+            job
+        };
         let mut at = |moment: f64, call| tasks.spawn(later(clock.at(moment), call));
         if story == Story::Deployments {
             let mut start = plan[0] as f64 - 20.0;
             for index in (1..TIMES).step_by(3).chain([TIMES - 1]) {
-                let (job, runs, stop) = (job.clone(), Arc::clone(&runs), clock.at(after(index, 0.7)));
+                let (job, runs, stop) =
+                    (job.clone(), Arc::clone(&runs), clock.at(after(index, 0.7)));
                 tasks.spawn(later(clock.at(start), async move {
                     let work = async |time: Duration| {
-                        runs.lock().unwrap().entry(time.as_secs() - START).or_default().push(false);
+                        runs.lock()
+                            .unwrap()
+                            .entry(time.as_secs() - START)
+                            .or_default()
+                            .push(false);
                         Ok::<(), &str>(())
                     };
                     job.repeat(stop, work).await.unwrap();
@@ -156,9 +204,13 @@ async fn simulate(
             // One machine succeeds.
             let fails = story == Story::Failures && machine != index % 3 && rng.random_bool(0.5);
             at(time as f64 + delay, call(&job, time, fails));
-            if story == Story::StartsByHand && rng.random_bool(0.3) || story == Story::LostData && index == 4
+            if story == Story::StartsByHand && rng.random_bool(0.3)
+                || story == Story::LostData && index == 4
             {
-                at(after(index, rng.random_range(0.5..0.7)), call(&job, time, false));
+                at(
+                    after(index, rng.random_range(0.5..0.7)),
+                    call(&job, time, false),
+                );
             }
         }
     }

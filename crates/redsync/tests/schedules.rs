@@ -28,13 +28,15 @@ async fn runs(job: &Once) -> Option<f64> {
     Some(time as f64 / HOUR)
 }
 
-/// Runs the loop until the hour `end`, with work that `takes` so many hours. Returns the hours that it ran
-/// for.
+/// Runs the loop until the hour `end`, with work that `takes` so many hours. Returns the hours that
+/// it ran for.
 async fn repeats(job: &Once, calendar: &Calendar, end: f64, takes: f64) -> Vec<f64> {
     let hours = RefCell::new(Vec::new());
     let work = async |time: Duration| {
         sleep(Duration::from_secs_f64(takes * HOUR)).await;
-        hours.borrow_mut().push((time.as_secs() - START) as f64 / HOUR);
+        hours
+            .borrow_mut()
+            .push((time.as_secs() - START) as f64 / HOUR);
         Ok::<(), &str>(())
     };
     job.repeat(calendar.at(end * HOUR), work).await.unwrap();
@@ -44,12 +46,30 @@ async fn repeats(job: &Once, calendar: &Calendar, end: f64, takes: f64) -> Vec<f
 #[tokio::test(flavor = "multi_thread")]
 async fn a_time_runs_once_on_each_kind_of_store() {
     for stores in Stores::of_each_kind() {
-        let job = |client: Redsync| client.once_at("job", "TZ=UTC 0 0 29 2 *").timeout_factor(0.25);
-        let (first, second) = (job(stores.client().await).owner("web-1"), job(stores.client().await));
-        assert_eq!(first.run(ready(Err::<(), _>("fails"))).await.unwrap(), Some(Err("fails")));
+        let job = |client: Redsync| {
+            client
+                .once_at("job", "TZ=UTC 0 0 29 2 *")
+                .timeout_factor(0.25)
+        };
+        let (first, second) = (
+            job(stores.client().await).owner("web-1"),
+            job(stores.client().await),
+        );
+        assert_eq!(
+            first.run(ready(Err::<(), _>("fails"))).await.unwrap(),
+            Some(Err("fails"))
+        );
         assert_eq!(first.run(ready(Ok::<_, ()>(1))).await.unwrap(), Some(Ok(1)));
-        assert_eq!(second.run(ready(Ok::<_, ()>(2))).await.unwrap(), None, "{}", stores.kind);
-        assert_eq!(second.last_run().await.unwrap().unwrap().holder.owner(), Some("web-1"));
+        assert_eq!(
+            second.run(ready(Ok::<_, ()>(2))).await.unwrap(),
+            None,
+            "{}",
+            stores.kind
+        );
+        assert_eq!(
+            second.last_run().await.unwrap().unwrap().holder.owner(),
+            Some("web-1")
+        );
     }
 }
 
@@ -64,8 +84,10 @@ async fn a_call_belongs_to_the_time_of_its_arrival_and_waits_until_the_next() {
     let turn = job.begin().await.unwrap().unwrap();
     assert_eq!(turn.scheduled().as_secs(), START + 3_600);
 
-    let (waiter, patient) =
-        (hourly(&calendar, &nodes), hourly(&calendar, &nodes).wait(Duration::from_secs(9_000)));
+    let (waiter, patient) = (
+        hourly(&calendar, &nodes),
+        hourly(&calendar, &nodes).wait(Duration::from_secs(9_000)),
+    );
     let (waited, late) = tokio::join!(
         async {
             let waited = (waiter.begin().await.unwrap_err().kind(), calendar.seconds());
@@ -82,8 +104,12 @@ async fn a_call_belongs_to_the_time_of_its_arrival_and_waits_until_the_next() {
 async fn after_an_edit_each_new_time_is_due_and_a_common_one_runs_once() {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(1);
-    let (old, new) =
-        (hourly(&calendar, &nodes), calendar.client(&nodes).once_at("job", "TZ=UTC 0,30 * * * *"));
+    let (old, new) = (
+        hourly(&calendar, &nodes),
+        calendar
+            .client(&nodes)
+            .once_at("job", "TZ=UTC 0,30 * * * *"),
+    );
     assert_eq!([runs(&old).await, runs(&new).await], [Some(0.0), None]);
     calendar.at(0.5 * HOUR).await;
     assert_eq!([runs(&new).await, runs(&old).await], [Some(0.5), None]);
@@ -101,14 +127,28 @@ async fn a_restart_puts_the_times_until_five_minutes_later_in_doubt() {
         calendar.at(1.5 * HOUR).await;
 
         let guess = async |job: Once| job.begin().await.map(|turn| turn.map(|turn| turn.guess()));
-        assert_eq!(guess(job.clone()).await.unwrap(), Some(is_in_doubt.then_some(Guess::Restarted)));
-        assert_eq!(guess(job.clone().run_if_unknown(false)).await.unwrap().is_none(), is_in_doubt);
+        assert_eq!(
+            guess(job.clone()).await.unwrap(),
+            Some(is_in_doubt.then_some(Guess::Restarted))
+        );
+        assert_eq!(
+            guess(job.clone().run_if_unknown(false))
+                .await
+                .unwrap()
+                .is_none(),
+            is_in_doubt
+        );
         let payment = guess(job.clone().at_most_once()).await;
         assert_eq!((payment.is_err(), calendar.seconds()), (is_in_doubt, 5_400));
         if let Err(error) = payment {
-            assert_contains(&error.to_string(), &["job \"job\" is in doubt", "use run_if_unknown"]);
+            assert_contains(
+                &error.to_string(),
+                &["job \"job\" is in doubt", "use run_if_unknown"],
+            );
             assert_eq!(
-                guess(job.at_most_once().run_if_unknown(true)).await.unwrap(),
+                guess(job.at_most_once().run_if_unknown(true))
+                    .await
+                    .unwrap(),
                 Some(Some(Guess::RunIfUnknown))
             );
         }
@@ -131,10 +171,19 @@ async fn a_clock_that_is_far_ahead_runs_nothing_and_blocks_no_later_time() {
     let nodes = calendar.nodes(3);
     calendar.at(HOUR - 301.0).await;
 
-    let error = hourly(&calendar.ahead_by(301_000), &nodes).begin().await.unwrap_err();
+    let error = hourly(&calendar.ahead_by(301_000), &nodes)
+        .begin()
+        .await
+        .unwrap_err();
 
-    assert_contains(&error.to_string(), &["2027-01-04T01:00:00Z", "2027-01-04T00:54:59Z"]);
-    assert_eq!((error.remedy(), runs(&hourly(&calendar, &nodes)).await), (None, Some(0.0)));
+    assert_contains(
+        &error.to_string(),
+        &["2027-01-04T01:00:00Z", "2027-01-04T00:54:59Z"],
+    );
+    assert_eq!(
+        (error.remedy(), runs(&hourly(&calendar, &nodes)).await),
+        (None, Some(0.0))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,14 +191,21 @@ async fn a_record_from_a_day_when_all_clocks_were_ahead_is_an_error_and_not_a_sk
     let (calendar, directory) = (Calendar::new(), tempfile::tempdir().unwrap());
     let job = |calendar: Calendar| {
         let node = SqliteNode::with_clock(directory.path().join("locks"), calendar.clone());
-        let client = Redsync::builder().clock(calendar).nodes([node]).build().unwrap();
+        let client = Redsync::builder()
+            .clock(calendar)
+            .nodes([node])
+            .build()
+            .unwrap();
         client.once_at("job", "TZ=UTC @hourly").timeout_factor(0.25)
     };
     assert_eq!(runs(&job(calendar.ahead_by(86_400_000))).await, Some(24.0));
 
     let error = job(calendar).begin().await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["2027-01-05T00:00:00Z", "unlock job:done:at:"]);
+    assert_contains(
+        &error.to_string(),
+        &["2027-01-05T00:00:00Z", "unlock job:done:at:"],
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,11 +213,19 @@ async fn at_most_once_waits_for_nodes_whose_clocks_are_a_little_behind() {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(3);
     calendar.at(HOUR - 120.0).await;
-    let job = calendar.ahead_by(120_000).client(&nodes).once_at("job", "TZ=UTC * * * * *").at_most_once();
+    let job = calendar
+        .ahead_by(120_000)
+        .client(&nodes)
+        .once_at("job", "TZ=UTC * * * * *")
+        .at_most_once();
 
     assert_eq!(runs(&job).await, Some(1.0));
 
-    assert_eq!(calendar.seconds(), 3_600 - 60, "the nodes accept a run one gap of the schedule early");
+    assert_eq!(
+        calendar.seconds(),
+        3_600 - 60,
+        "the nodes accept a run one gap of the schedule early"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -182,7 +246,12 @@ async fn a_write_that_fails_halfway_loses_no_earlier_record_and_is_called_a_reco
         &["no quorum to record a run of job \"job\""],
     );
 
-    assert!(hourly(&calendar.ahead_by(-3_000_000), &nodes).is_done().await.unwrap());
+    assert!(
+        hourly(&calendar.ahead_by(-3_000_000), &nodes)
+            .is_done()
+            .await
+            .unwrap()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,7 +260,11 @@ async fn the_loop_makes_up_for_the_latest_time_only_if_the_same_schedule_has_run
     let nodes = calendar.nodes(3);
     let job = hourly(&calendar, &nodes);
     calendar.at(0.5 * HOUR).await;
-    assert_eq!(repeats(&job, &calendar, 2.5, 0.0).await, [1.0, 2.0], "a new job waits");
+    assert_eq!(
+        repeats(&job, &calendar, 2.5, 0.0).await,
+        [1.0, 2.0],
+        "a new job waits"
+    );
     calendar.at(700.5 * HOUR).await;
     assert_eq!(repeats(&job, &calendar, 701.5, 0.0).await, [700.0, 701.0]);
     calendar.at(703.5 * HOUR).await;
@@ -202,8 +275,10 @@ async fn the_loop_makes_up_for_the_latest_time_only_if_the_same_schedule_has_run
 #[tokio::test(start_paused = true)]
 async fn the_loop_never_overlaps_and_finishes_its_run_after_the_stop() {
     let calendar = Calendar::new();
-    let job =
-        calendar.client(&calendar.nodes(1)).once_at("job", "TZ=UTC @hourly").expiry(Duration::from_secs(600));
+    let job = calendar
+        .client(&calendar.nodes(1))
+        .once_at("job", "TZ=UTC @hourly")
+        .expiry(Duration::from_secs(600));
     assert_eq!(repeats(&job, &calendar, 4.0, 2.5).await, [1.0, 3.0]);
     assert_eq!(calendar.seconds(), 6 * 3_600);
 }
@@ -215,7 +290,9 @@ async fn the_loop_retries_failed_nodes_until_the_next_time_but_not_its_own_work(
     let job = hourly(&calendar, &nodes);
     let calls = RefCell::new(Vec::new());
     let work = async |time: Duration| {
-        calls.borrow_mut().push(((time.as_secs() - START) / 3_600, calendar.seconds() / 1_800));
+        calls
+            .borrow_mut()
+            .push(((time.as_secs() - START) / 3_600, calendar.seconds() / 1_800));
         Err::<(), _>("it fails")
     };
     let outages = async {
@@ -240,7 +317,10 @@ async fn a_stop_does_not_cost_a_run_that_is_being_recorded() {
     let nodes = calendar.nodes(1);
     nodes[0].answers_after(&[Kind::Acquire], || sleep(Duration::from_millis(100)));
     let job = hourly(&calendar, &nodes).at_most_once();
-    assert_eq!(repeats(&job, &calendar, 1.0 + 0.15 / HOUR, 0.0).await, [1.0]);
+    assert_eq!(
+        repeats(&job, &calendar, 1.0 + 0.15 / HOUR, 0.0).await,
+        [1.0]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -252,7 +332,10 @@ async fn the_loop_goes_on_after_a_time_in_doubt() {
         calendar.at(1.99 * HOUR).await;
         wipe(&nodes[0]).await;
     };
-    assert_eq!(tokio::join!(repeats(&job, &calendar, 3.5, 0.0), restart).0, [1.0, 3.0]);
+    assert_eq!(
+        tokio::join!(repeats(&job, &calendar, 3.5, 0.0), restart).0,
+        [1.0, 3.0]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -272,10 +355,14 @@ async fn a_test_on_memory_runs_a_month() {
 async fn the_loop_fails_at_once_without_a_valid_schedule() {
     let redsync = Redsync::connect("memory:").await.unwrap();
     let jobs = ["61 * * * *", "0 0 30 2 *"].map(|schedule| redsync.once_at("job", schedule));
-    for job in
-        jobs.into_iter().chain([redsync.once("job", Duration::from_secs(60)), redsync.once_at("", "@daily")])
-    {
-        let error = job.repeat(pending::<()>(), |_| ready(Ok::<(), &str>(()))).await.unwrap_err();
+    for job in jobs.into_iter().chain([
+        redsync.once("job", Duration::from_secs(60)),
+        redsync.once_at("", "@daily"),
+    ]) {
+        let error = job
+            .repeat(pending::<()>(), |_| ready(Ok::<(), &str>(())))
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
     }
 }
@@ -287,12 +374,25 @@ fn the_blocking_loop_runs_on_the_callers_thread_until_the_stop() {
     let (mut stop, mut times) = (Some(stop), Vec::new());
     let work = |time: Duration, _: &redsync::LostSignal| {
         times.push(time.as_secs());
-        assert!(time.as_micros() <= redsync::clock::SystemClock.wall_micros().into(), "it is early");
+        assert!(
+            time.as_micros() <= redsync::clock::SystemClock.wall_micros().into(),
+            "it is early"
+        );
         stop.take_if(|_| times.len() == 2);
-        if times.len() == 1 { Err("the first fails") } else { Ok(()) }
+        if times.len() == 1 {
+            Err("the first fails")
+        } else {
+            Ok(())
+        }
     };
 
-    redsync.once_at("job", "* * * * * *").repeat(stopped, work).unwrap();
+    redsync
+        .once_at("job", "* * * * * *")
+        .repeat(stopped, work)
+        .unwrap();
 
-    assert!(times.len() >= 2 && times.is_sorted_by(|one, next| one < next), "{times:?}");
+    assert!(
+        times.len() >= 2 && times.is_sorted_by(|one, next| one < next),
+        "{times:?}"
+    );
 }

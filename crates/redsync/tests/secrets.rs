@@ -19,19 +19,30 @@ fn no_text_shows_a_secret_of_an_address() {
             Err(error) => {
                 refused += 1;
                 shown += &format!("{error} {error:?} {error:#?}");
-                assert!(error.source().is_none(), "a source could contain the secret, too");
+                assert!(
+                    error.source().is_none(),
+                    "a source could contain the secret, too"
+                );
             }
         }
         if address.found_in(&shown).is_some() {
             told.push(format!("{:?} is shown as {shown}", address.text));
         }
     }
-    assert!(told.is_empty(), "{} secrets are shown:\n{}", told.len(), told.join("\n"));
+    assert!(
+        told.is_empty(),
+        "{} secrets are shown:\n{}",
+        told.len(),
+        told.join("\n")
+    );
     assert!(refused > 1_000, "{refused}");
 }
 
 #[test]
 fn a_semicolon_does_not_turn_tls_off() {
-    let error = Redsync::builder().urls(["127.0.0.1:1,password=x;ssl=True"]).build().unwrap_err();
+    let error = Redsync::builder()
+        .urls(["127.0.0.1:1,password=x;ssl=True"])
+        .build()
+        .unwrap_err();
     assert!(error.to_string().contains("not semicolons"), "{error}");
 }

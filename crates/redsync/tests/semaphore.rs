@@ -1,5 +1,5 @@
-//! A semaphore: never more than its number of callers at a time, in the order of arrival, and no slot lies
-//! idle.
+//! A semaphore: never more than its number of callers at a time, in the order of arrival, and no
+//! slot lies idle.
 
 use std::collections::HashSet;
 use std::env;
@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, keys_on, over, timed};
+use crate::support::{
+    DEADLINE, assert_contains, cluster, connect, connect_to, keys_on, over, timed,
+};
 use rand::RngExt;
 use redsync::{ErrorKind, LostSignals, Permit, Redsync, Semaphore, Wait};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
@@ -16,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A wait that ends before a request's deadline. It outlasts a stall of the machine, in which nodes would
-/// seem to fail.
+/// A wait that ends before a request's deadline. It outlasts a stall of the machine, in which nodes
+/// would seem to fail.
 const SHORT_WAIT: Duration = Duration::from_millis(380);
 
 /// Who works. Fails if more work than there are slots, or two in one slot.
@@ -29,12 +31,17 @@ struct Room {
 
 impl Room {
     fn new(slots: usize) -> Arc<Self> {
-        Arc::new(Self { slots, workers: Mutex::default(), entered: AtomicU32::new(0) })
+        Arc::new(Self {
+            slots,
+            workers: Mutex::default(),
+            entered: AtomicU32::new(0),
+        })
     }
 
     /// Waits for a permit, works for `length`, and releases it.
     async fn visit(&self, semaphore: &Semaphore, length: Duration) {
-        self.work(semaphore.acquire().await.expect("the nodes answer"), length).await;
+        self.work(semaphore.acquire().await.expect("the nodes answer"), length)
+            .await;
     }
 
     async fn work(&self, permit: Permit, length: Duration) {
@@ -43,15 +50,25 @@ impl Room {
             let mut workers = self.workers.lock().unwrap();
             workers.push((slot, permit.guards().lost()));
             // A guard that was lost on a busy machine does not count.
-            workers.iter().filter(|(_, lost)| lost.is_valid()).map(|(slot, _)| *slot).collect()
+            workers
+                .iter()
+                .filter(|(_, lost)| lost.is_valid())
+                .map(|(slot, _)| *slot)
+                .collect()
         };
         assert!(others.len() <= self.slots, "{others:?} work at once");
-        assert!(others.iter().filter(|other| **other == slot).count() <= 1, "two work in slot {slot}");
+        assert!(
+            others.iter().filter(|other| **other == slot).count() <= 1,
+            "two work in slot {slot}"
+        );
         self.entered.fetch_add(1, Ordering::Relaxed);
         sleep(length).await;
         {
             let mut workers = self.workers.lock().unwrap();
-            let at = workers.iter().position(|(other, _)| *other == slot).unwrap();
+            let at = workers
+                .iter()
+                .position(|(other, _)| *other == slot)
+                .unwrap();
             drop(workers.remove(at));
         }
         // It may have been lost.
@@ -81,7 +98,9 @@ async fn never_more_callers_work_than_there_are_slots() {
         }
 
         let all = async { while callers.join_next().await.transpose().unwrap().is_some() {} };
-        timeout(DEADLINE * 6, all).await.expect("everybody gets a permit");
+        timeout(DEADLINE * 6, all)
+            .await
+            .expect("everybody gets a permit");
 
         assert_eq!(room.entered(), 48);
     }
@@ -89,18 +108,29 @@ async fn never_more_callers_work_than_there_are_slots() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_slot_lies_idle_while_callers_wait() {
-    for (servers, slots) in [(servers(1), 1), (servers(1), 3), (servers(3), 2), (servers(3), 5)] {
+    for (servers, slots) in [
+        (servers(1), 1),
+        (servers(1), 3),
+        (servers(3), 2),
+        (servers(3), 5),
+    ] {
         let mut callers = JoinSet::new();
         for _ in 0..4 {
             // A caller that missed a release would only notice it at its next renewal, after 20 s.
-            let semaphore = connect(&servers).await.semaphore("render", slots).expiry(60 * SECOND);
+            let semaphore = connect(&servers)
+                .await
+                .semaphore("render", slots)
+                .expiry(60 * SECOND);
             for semaphore in [semaphore.clone(), semaphore.clone(), semaphore] {
                 callers.spawn(async move { semaphore.acquire().await.unwrap() });
             }
         }
 
         let mut held: Vec<Permit> = Vec::new();
-        while let Some(permit) = timeout(DEADLINE, callers.join_next()).await.expect("a slot is idle") {
+        while let Some(permit) = timeout(DEADLINE, callers.join_next())
+            .await
+            .expect("a slot is idle")
+        {
             held.push(permit.unwrap());
             if held.len() == slots as usize {
                 let any = rand::rng().random_range(0..held.len());
@@ -115,28 +145,43 @@ async fn callers_get_permits_in_the_order_of_arrival() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         let held = [0, 1].map(|_| ann.semaphore("render", 2));
-        let mut held = vec![held[0].acquire().await.unwrap(), held[1].acquire().await.unwrap()];
-        // The holders leave the door and the queues in the background. Their places must not count as a
-        // caller's.
+        let mut held = vec![
+            held[0].acquire().await.unwrap(),
+            held[1].acquire().await.unwrap(),
+        ];
+        // The holders leave the door and the queues in the background. Their places must not count
+        // as a caller's.
         wait_until("the door is free and nobody waits", DEADLINE, || {
-            keys_on(&servers).iter().all(|(_, key)| key != "render" && !key.ends_with(":line"))
+            keys_on(&servers)
+                .iter()
+                .all(|(_, key)| key != "render" && !key.ends_with(":line"))
         });
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = JoinSet::new();
         for number in 0..5 {
-            let (semaphore, order) = ([&ann, &bob][number % 2].semaphore("render", 2), Arc::clone(&order));
+            let (semaphore, order) = (
+                [&ann, &bob][number % 2].semaphore("render", 2),
+                Arc::clone(&order),
+            );
             waiting.spawn(async move {
                 let permit = semaphore.acquire().await.unwrap();
                 order.lock().unwrap().push(number);
                 permit
             });
             // The first one waits for the slots, and the others behind it.
-            let (name, behind) =
-                if number == 0 { ("{render}:redsync:slot:0", 1) } else { ("render", number) };
+            let (name, behind) = if number == 0 {
+                ("{render}:redsync:slot:0", 1)
+            } else {
+                ("render", number)
+            };
             wait_until("the caller waits", DEADLINE, || {
-                // On a busy machine, a waiter may have the lease of one node, and then it is not in the queue
-                // there.
-                servers.iter().filter(|server| waits(server, name) >= behind).count() > servers.len() / 2
+                // On a busy machine, a waiter may have the lease of one node, and then it is not in
+                // the queue there.
+                servers
+                    .iter()
+                    .filter(|server| waits(server, name) >= behind)
+                    .count()
+                    > servers.len() / 2
             });
         }
 
@@ -163,15 +208,25 @@ fn waits(server: &RedisServer, name: &str) -> usize {
 async fn the_slot_of_a_dead_holder_is_free_after_its_expiry() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-    let semaphore =
-        |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
-    let (dead, alive) = (semaphore(&ann).acquire().await.unwrap(), semaphore(&ann).acquire().await.unwrap());
+    let semaphore = |redsync: &Redsync| {
+        redsync
+            .semaphore("render", 2)
+            .expiry(SECOND * 2)
+            .timeout_factor(0.25)
+    };
+    let (dead, alive) = (
+        semaphore(&ann).acquire().await.unwrap(),
+        semaphore(&ann).acquire().await.unwrap(),
+    );
     let slot = dead.slot();
     let began = Instant::now();
     // From here on, nothing renews or releases it.
     drop(dead.into_guards().into_leases());
 
-    let next = timeout(DEADLINE, semaphore(&bob).acquire()).await.unwrap().unwrap();
+    let next = timeout(DEADLINE, semaphore(&bob).acquire())
+        .await
+        .unwrap()
+        .unwrap();
 
     assert_eq!(next.slot(), slot);
     assert!(began.elapsed() > SECOND, "{:?}", began.elapsed());
@@ -183,17 +238,37 @@ async fn several_permits_are_acquired_all_or_none() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         // A node that the holder misses would grant the waiting caller a lease, and no place.
-        let two = ann.semaphore("render", 3).fail_fast(false).acquire_many(2).await.unwrap();
+        let two = ann
+            .semaphore("render", 3)
+            .fail_fast(false)
+            .acquire_many(2)
+            .await
+            .unwrap();
         let slots: Vec<u32> = two.slots().collect();
-        assert!(slots.len() == 2 && slots[0] < slots[1] && two.slot() == slots[0], "{slots:?}");
-        assert!(bob.semaphore("render", 3).try_acquire_many(2).await.unwrap().is_none());
+        assert!(
+            slots.len() == 2 && slots[0] < slots[1] && two.slot() == slots[0],
+            "{slots:?}"
+        );
+        assert!(
+            bob.semaphore("render", 3)
+                .try_acquire_many(2)
+                .await
+                .unwrap()
+                .is_none()
+        );
 
         let all = bob.semaphore("render", 3);
         let waiting = tokio::spawn(async move { all.acquire_many(3).await.unwrap() });
         let slot = format!("{{render}}:redsync:slot:{}", slots[0]);
-        wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| waits(server, &slot) == 1));
+        wait_until("the caller waits", DEADLINE, || {
+            servers.iter().all(|server| waits(server, &slot) == 1)
+        });
         assert!(
-            ann.semaphore("render", 3).try_acquire().await.unwrap().is_none(),
+            ann.semaphore("render", 3)
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_none(),
             "the waiting caller has it"
         );
         two.release().await.unwrap();
@@ -220,13 +295,21 @@ async fn callers_that_want_several_slots_do_not_keep_each_other_from_them() {
             let semaphore = connect(&servers).await.semaphore("render", 3);
             callers.spawn(async move {
                 for _ in 0..10 {
-                    semaphore.acquire_many(2).await.unwrap().release().await.unwrap();
+                    semaphore
+                        .acquire_many(2)
+                        .await
+                        .unwrap()
+                        .release()
+                        .await
+                        .unwrap();
                 }
             });
         }
 
         let all = async { while callers.join_next().await.transpose().unwrap().is_some() {} };
-        timeout(DEADLINE * 3, all).await.expect("everybody gets its permits");
+        timeout(DEADLINE * 3, all)
+            .await
+            .expect("everybody gets its permits");
     }
 }
 
@@ -239,12 +322,23 @@ async fn in_a_cluster_all_keys_of_a_semaphore_are_in_one_slot_of_it() {
         let semaphore = bob.semaphore(name, 2);
         let waiting = tokio::spawn(async move { semaphore.acquire().await.unwrap() });
         let slot = held.guards().iter().next().unwrap().name().clone();
-        wait_until("the caller waits", DEADLINE, || waits(&server, slot.as_str()) == 1);
-        let slots: HashSet<i64> =
-            server.keys().iter().map(|key| server.command(&["CLUSTER", "KEYSLOT", key]).int()).collect();
+        wait_until("the caller waits", DEADLINE, || {
+            waits(&server, slot.as_str()) == 1
+        });
+        let slots: HashSet<i64> = server
+            .keys()
+            .iter()
+            .map(|key| server.command(&["CLUSTER", "KEYSLOT", key]).int())
+            .collect();
         assert_eq!(slots.len(), 1, "{:?}", server.keys());
         held.release().await.unwrap();
-        timeout(DEADLINE, waiting).await.unwrap().unwrap().release().await.unwrap();
+        timeout(DEADLINE, waiting)
+            .await
+            .unwrap()
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         server.flushall();
     }
 }
@@ -263,9 +357,17 @@ async fn a_caller_that_does_not_wait_gets_each_free_slot() {
         numbers.sort_unstable();
         assert!(numbers.into_iter().eq(0..slots));
         assert!(semaphore.try_acquire().await.unwrap().is_none());
-        let error = semaphore.clone().wait(SHORT_WAIT).acquire().await.unwrap_err();
+        let error = semaphore
+            .clone()
+            .wait(SHORT_WAIT)
+            .acquire()
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken);
-        assert_contains(&error.to_string(), &["semaphore \"render:", "has not enough free slots"]);
+        assert_contains(
+            &error.to_string(),
+            &["semaphore \"render:", "has not enough free slots"],
+        );
     }
 }
 
@@ -280,7 +382,12 @@ async fn a_hung_node_neither_delays_a_caller_that_does_not_wait_nor_changes_its_
 
     // A request to the hung node takes 2 s, and a search for free slots 1 s.
     let (took, tried) = timed(semaphore.clone().timeout_factor(0.25).try_acquire()).await;
-    let error = semaphore.clone().wait(SHORT_WAIT).acquire().await.unwrap_err();
+    let error = semaphore
+        .clone()
+        .wait(SHORT_WAIT)
+        .acquire()
+        .await
+        .unwrap_err();
 
     assert!(tried.unwrap().is_none() && took < SECOND, "{took:?}");
     assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
@@ -306,9 +413,13 @@ async fn of_many_callers_that_try_at_once_as_many_succeed_as_there_are_slots() {
             succeeded.push(permits.len());
         }
         println!("{} nodes: {succeeded:?} of 3", servers.len());
-        // On several nodes, each of three callers may get one lease of a slot, and then none gets the slot.
+        // On several nodes, each of three callers may get one lease of a slot, and then none gets
+        // the slot.
         let most = succeeded.iter().filter(|number| **number == 3).count();
-        assert!(most >= if servers.len() == 1 { 10 } else { 1 }, "{succeeded:?}");
+        assert!(
+            most >= if servers.len() == 1 { 10 } else { 1 },
+            "{succeeded:?}"
+        );
     }
 }
 
@@ -320,10 +431,19 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
     let mut proxies = Vec::new();
     for cut_off in 0..3 {
         let proxy = Proxy::before(&servers[cut_off]);
-        let urls = (0..3).map(|node| if node == cut_off { proxy.url() } else { servers[node].url() });
+        let urls = (0..3).map(|node| {
+            if node == cut_off {
+                proxy.url()
+            } else {
+                servers[node].url()
+            }
+        });
         let redsync = over(urls);
         redsync.check_nodes().await.unwrap();
-        let semaphore = redsync.semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
+        let semaphore = redsync
+            .semaphore("render", 2)
+            .expiry(SECOND * 2)
+            .timeout_factor(0.25);
         semaphore.acquire().await.unwrap().release().await.unwrap();
         // The node still gets the requests, but the caller does not learn of that.
         proxy.drop_replies();
@@ -337,7 +457,9 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
     }
 
     let all = async { while callers.join_next().await.transpose().unwrap().is_some() {} };
-    timeout(DEADLINE * 6, all).await.expect("everybody gets a permit");
+    timeout(DEADLINE * 6, all)
+        .await
+        .expect("everybody gets a permit");
 
     assert_eq!(room.entered(), 60);
 }
@@ -346,8 +468,12 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
 async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-        let semaphore =
-            |redsync: &Redsync, slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.5);
+        let semaphore = |redsync: &Redsync, slots| {
+            redsync
+                .semaphore("render", slots)
+                .expiry(SECOND)
+                .timeout_factor(0.5)
+        };
         let permit = semaphore(&ann, 2).acquire().await.unwrap();
         // The mark is renewed with the permit.
         sleep(SECOND * 2).await;
@@ -364,15 +490,36 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
             );
         }
         permit.release().await.unwrap();
-        let mark = || servers.iter().any(|server| server.get("{render}:redsync:slots").is_some());
+        let mark = || {
+            servers
+                .iter()
+                .any(|server| server.get("{render}:redsync:slots").is_some())
+        };
         wait_until("the mark expires", DEADLINE, || !mark());
-        semaphore(&bob, 3).acquire().await.unwrap().release().await.unwrap();
+        semaphore(&bob, 3)
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
 
         // An operator need not wait for that.
         let name = "{render}:redsync:slots";
-        let present = bob.inspect(name).await.unwrap().holder().expect("the mark is there");
+        let present = bob
+            .inspect(name)
+            .await
+            .unwrap()
+            .holder()
+            .expect("the mark is there");
         bob.mutex(name).force_unlock(&present).await.unwrap();
-        semaphore(&ann, 2).acquire().await.unwrap().release().await.unwrap();
+        semaphore(&ann, 2)
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
     }
 }
 
@@ -380,7 +527,10 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
 async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_node() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let other = connect_to(&servers[0]).await.semaphore("render", 5).expiry(SECOND * 60);
+    let other = connect_to(&servers[0])
+        .await
+        .semaphore("render", 5)
+        .expiry(SECOND * 60);
     other.acquire().await.unwrap().release().await.unwrap();
     servers[1].pause();
 
@@ -398,8 +548,20 @@ async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_no
 async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed() {
     for servers in [servers(1), servers(3)] {
         let redsync = connect(&servers).await;
-        let semaphore = |slots| redsync.semaphore("render", slots).expiry(SECOND).timeout_factor(0.5);
-        semaphore(1).hold_at_least(SECOND * 60).acquire().await.unwrap().release().await.unwrap();
+        let semaphore = |slots| {
+            redsync
+                .semaphore("render", slots)
+                .expiry(SECOND)
+                .timeout_factor(0.5)
+        };
+        semaphore(1)
+            .hold_at_least(SECOND * 60)
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         // The mark and the slot would have expired by now.
         sleep(SECOND * 2).await;
 
@@ -414,19 +576,36 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
 async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
     let server = RedisServer::start();
     let (ann, bob) = (connect_to(&server).await, connect_to(&server).await);
-    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(SECOND).timeout_factor(0.25);
+    let semaphore = |redsync: &Redsync| {
+        redsync
+            .semaphore("render", 2)
+            .expiry(SECOND)
+            .timeout_factor(0.25)
+    };
     // Nothing renews these leases or their mark.
-    let held = semaphore(&ann).expiry(SECOND * 60).acquire_many(2).await.unwrap().into_guards().into_leases();
+    let held = semaphore(&ann)
+        .expiry(SECOND * 60)
+        .acquire_many(2)
+        .await
+        .unwrap()
+        .into_guards()
+        .into_leases();
     let mark = "{render}:redsync:slots";
     server.command(&["PEXPIRE", mark, "1000"]);
     let waiting = tokio::spawn(async move { semaphore(&bob).acquire().await });
 
     // Longer than the mark would last by itself.
     sleep(SECOND * 3).await;
-    let present = server.get(mark).expect("the waiting caller renews the mark");
+    let present = server
+        .get(mark)
+        .expect("the waiting caller renews the mark");
     server.command(&["SET", mark, &present.replace("2-slots", "5-slots")]);
 
-    let error = timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap_err();
+    let error = timeout(DEADLINE, waiting)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap_err();
     assert_contains(&error.to_string(), &["is in use with 5, not 2"]);
     assert_eq!(held.len(), 2);
 }
@@ -437,7 +616,9 @@ async fn a_free_slot_takes_one_round_trip() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     // With this expiry, the node may take two seconds.
-    let semaphore = over([proxy.url()]).semaphore("render", 1).expiry(SECOND * 40);
+    let semaphore = over([proxy.url()])
+        .semaphore("render", 1)
+        .expiry(SECOND * 40);
     // The first call also connects. The second one finds the mark.
     semaphore.acquire().await.unwrap().release().await.unwrap();
     let free = || server.get("render").is_none() && server.get("{render}:redsync:slot:0").is_none();
@@ -457,12 +638,28 @@ async fn a_caller_that_gives_up_leaves_only_the_mark() {
     let all = ann.semaphore("render", 3).acquire_many(3).await.unwrap();
     let left = || {
         let keys = keys_on(&servers).into_iter().map(|(_, key)| key);
-        keys.filter(|key| !key.contains(":slots") && !key.contains(":slot:")).collect::<Vec<_>>()
+        keys.filter(|key| !key.contains(":slots") && !key.contains(":slot:"))
+            .collect::<Vec<_>>()
     };
-    let queues = || keys_on(&servers).into_iter().any(|(_, key)| key.ends_with(":line"));
+    let queues = || {
+        keys_on(&servers)
+            .into_iter()
+            .any(|(_, key)| key.ends_with(":line"))
+    };
 
-    assert!(bob.semaphore("render", 3).try_acquire().await.unwrap().is_none());
-    let error = bob.semaphore("render", 3).wait(SHORT_WAIT).acquire().await.unwrap_err();
+    assert!(
+        bob.semaphore("render", 3)
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_none()
+    );
+    let error = bob
+        .semaphore("render", 3)
+        .wait(SHORT_WAIT)
+        .acquire()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Taken);
     let semaphore = bob.semaphore("render", 3);
     let waiting = tokio::spawn(async move { semaphore.acquire().await });
@@ -471,7 +668,11 @@ async fn a_caller_that_gives_up_leaves_only_the_mark() {
 
     wait_until("nobody waits", DEADLINE, || left().is_empty() && !queues());
     all.release().await.unwrap();
-    let slots = || keys_on(&servers).into_iter().any(|(_, key)| key.contains(":slot:"));
+    let slots = || {
+        keys_on(&servers)
+            .into_iter()
+            .any(|(_, key)| key.contains(":slot:"))
+    };
     wait_until("all slots are free", DEADLINE, || !slots());
 }
 
@@ -481,12 +682,24 @@ async fn wrong_numbers_and_polling_are_refused() {
     let redsync = connect_to(&server).await;
     for (semaphore, permits, reason) in [
         (redsync.semaphore("render", 0), 1, "invalid slots: 0 slots"),
-        (redsync.semaphore("render", 257), 1, "invalid slots: 257 is more than 256"),
-        (redsync.semaphore("render", 2), 3, "invalid permits: 3 is not between 1 and the number of slots, 2"),
+        (
+            redsync.semaphore("render", 257),
+            1,
+            "invalid slots: 257 is more than 256",
+        ),
+        (
+            redsync.semaphore("render", 2),
+            3,
+            "invalid permits: 3 is not between 1 and the number of slots, 2",
+        ),
         (redsync.semaphore("render", 2), 0, "invalid permits: 0"),
         (redsync.semaphore("", 2), 1, "invalid name"),
         (redsync.semaphore("n".repeat(1010), 2), 1, "invalid name"),
-        (redsync.semaphore("render", 2).wait(Wait::tries(2)), 1, "invalid wait"),
+        (
+            redsync.semaphore("render", 2).wait(Wait::tries(2)),
+            1,
+            "invalid wait",
+        ),
     ] {
         let error = semaphore.acquire_many(permits).await.unwrap_err();
         assert_contains(&error.to_string(), &[reason]);
@@ -509,18 +722,24 @@ async fn each_slot_has_its_own_fences() {
     }
 }
 
-/// Nodes restart one after the other, and callers come and go. `REDSYNC_HISTORY_SECONDS` is how long.
+/// Nodes restart one after the other, and callers come and go. `REDSYNC_HISTORY_SECONDS` is how
+/// long.
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_of_a_node_let_no_more_callers_in() {
-    let length = env::var("REDSYNC_HISTORY_SECONDS").map_or(3, |seconds| seconds.parse().expect("a number"));
+    let length =
+        env::var("REDSYNC_HISTORY_SECONDS").map_or(3, |seconds| seconds.parse().expect("a number"));
     let (servers, room) = (servers(3), Room::new(2));
     let is_over = Arc::new(AtomicBool::new(false));
     let mut callers = JoinSet::new();
     for _ in 0..5 {
         // With the restart guard, a node that has lost its leases does not vote.
         let builder = Redsync::builder().urls(servers.iter().map(RedisServer::url));
-        let semaphore =
-            builder.build().unwrap().semaphore("render", 2).expiry(SECOND * 2).timeout_factor(0.25);
+        let semaphore = builder
+            .build()
+            .unwrap()
+            .semaphore("render", 2)
+            .expiry(SECOND * 2)
+            .timeout_factor(0.25);
         let (room, is_over) = (Arc::clone(&room), Arc::clone(&is_over));
         callers.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
@@ -546,7 +765,10 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
         let before = room.entered();
         // Its vote counts again after the expiry. Until then, no other may restart.
         sleep(SECOND * 5 / 2).await;
-        assert!(room.entered() > before, "nobody gets a permit after the restart of a node");
+        assert!(
+            room.entered() > before,
+            "nobody gets a permit after the restart of a node"
+        );
     }
     is_over.store(true, Ordering::Relaxed);
 
@@ -578,13 +800,32 @@ async fn the_count_of_taken_permits_follows_the_permits_of_other_clients() {
 async fn taken_permits_are_counted_by_the_number_of_slots_that_is_in_use() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let _permit = redsync.semaphore("pool", 3).expiry(600 * SECOND).acquire_many(3).await.unwrap();
+    let _permit = redsync
+        .semaphore("pool", 3)
+        .expiry(600 * SECOND)
+        .acquire_many(3)
+        .await
+        .unwrap();
 
-    assert_eq!(redsync.semaphore("pool", 1).taken_permits().await.unwrap(), 3);
-    assert_eq!(redsync.semaphore("pool", 0).taken_permits().await.unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(
+        redsync.semaphore("pool", 1).taken_permits().await.unwrap(),
+        3
+    );
+    assert_eq!(
+        redsync
+            .semaphore("pool", 0)
+            .taken_permits()
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Invalid
+    );
 
     assert_eq!(server.command(&["DEL", "{pool}:redsync:slots"]).int(), 1);
-    assert_eq!(redsync.semaphore("pool", 3).taken_permits().await.unwrap(), 3);
+    assert_eq!(
+        redsync.semaphore("pool", 3).taken_permits().await.unwrap(),
+        3
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -600,19 +841,43 @@ async fn counting_taken_permits_needs_a_majority() {
 
     let error = semaphore.taken_permits().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert_contains(&error.to_string(), &["no quorum to inspect lock \"pool\": 2 of 3 nodes failed"]);
+    assert_contains(
+        &error.to_string(),
+        &["no quorum to inspect lock \"pool\": 2 of 3 nodes failed"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder().urls(server.url()).prefix("app:").connect().await.unwrap();
+    let redsync = Redsync::builder()
+        .urls(server.url())
+        .prefix("app:")
+        .connect()
+        .await
+        .unwrap();
     assert!(redsync.inspect_semaphore("pool").await.unwrap().is_none());
-    let permit = redsync.semaphore("pool", 3).timeout_factor(0.25).owner("ann").acquire().await.unwrap();
+    let permit = redsync
+        .semaphore("pool", 3)
+        .timeout_factor(0.25)
+        .owner("ann")
+        .acquire()
+        .await
+        .unwrap();
 
-    let inspection = redsync.inspect_semaphore("pool").await.unwrap().expect("it is in use");
+    let inspection = redsync
+        .inspect_semaphore("pool")
+        .await
+        .unwrap()
+        .expect("it is in use");
 
     assert_eq!(inspection.taken(), 1);
     assert_eq!(inspection.slots().len(), 3);
-    assert_eq!(inspection.slots()[permit.slot() as usize].holder().unwrap().owner(), Some("ann"));
+    assert_eq!(
+        inspection.slots()[permit.slot() as usize]
+            .holder()
+            .unwrap()
+            .owner(),
+        Some("ann")
+    );
 }

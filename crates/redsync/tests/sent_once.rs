@@ -1,5 +1,5 @@
-//! Requests on breaking connections: a server receives each at most once, and the client releases leases of
-//! cancelled calls.
+//! Requests on breaking connections: a server receives each at most once, and the client releases
+//! leases of cancelled calls.
 
 use std::slice;
 use std::time::Duration;
@@ -24,22 +24,38 @@ async fn the_client_does_not_repeat_a_set_whose_reply_was_lost() {
     let mutex = route.redsync.mutex("name");
     route.proxy.drop_replies();
     let locking = tokio::spawn(async move { mutex.try_lock().await });
-    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
+    wait_until("the SET is applied", DEADLINE, || {
+        route.server.get("name").is_some()
+    });
     let first = route.server.get("name").unwrap();
 
     route.proxy.pass();
     route.proxy.reset();
 
-    // The client cannot know that the server has granted. It releases that token, and tries with a new one.
-    let guard = locking.await.unwrap().unwrap().expect("its own first token is not in the way");
+    // The client cannot know that the server has granted. It releases that token, and tries with a
+    // new one.
+    let guard = locking
+        .await
+        .unwrap()
+        .unwrap()
+        .expect("its own first token is not in the way");
     assert_ne!(guard.token().as_str(), first);
-    assert_eq!(route.server.get("name").as_deref(), Some(guard.token().as_str()));
+    assert_eq!(
+        route.server.get("name").as_deref(),
+        Some(guard.token().as_str())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_does_not_repeat_an_extension_whose_reply_was_lost() {
     let route = Route::open().await;
-    let guard = route.redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = route
+        .redsync
+        .mutex("name")
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     // The server loads the script with this request.
     guard.extend().await.unwrap();
     let extensions = || route.server.command_count("pexpire");
@@ -64,10 +80,17 @@ async fn the_client_does_not_repeat_an_extension_whose_reply_was_lost() {
 async fn the_client_does_not_repeat_a_request_after_a_reset() {
     let route = Route::open().await;
     route.proxy.reset_on_request();
-    // The client cannot know whether the server applied the request. It retries the release until the lease's
-    // end.
-    let mutex = route.redsync.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5);
-    mutex.try_lock().await.expect_err("the connection was reset");
+    // The client cannot know whether the server applied the request. It retries the release until
+    // the lease's end.
+    let mutex = route
+        .redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.5);
+    mutex
+        .try_lock()
+        .await
+        .expect_err("the connection was reset");
 
     route.proxy.pass();
     // Reconnects without a SET.
@@ -90,37 +113,56 @@ async fn the_client_sends_each_request_once_when_replies_are_dropped() {
 
     for number in 0..REQUESTS {
         // With an expiry of 1 s, the request deadline is 50 ms.
-        let mutex = route.redsync.mutex(format!("name {number}")).expiry(Duration::from_secs(1));
-        mutex.timeout_factor(DEFAULT_FACTOR).try_lock().await.expect_err("no reply comes");
+        let mutex = route
+            .redsync
+            .mutex(format!("name {number}"))
+            .expiry(Duration::from_secs(1));
+        mutex
+            .timeout_factor(DEFAULT_FACTOR)
+            .try_lock()
+            .await
+            .expect_err("no reply comes");
     }
     route.proxy.pass();
     settle(&route.redsync).await;
 
     let sent = route.server.command_count("set");
-    assert!((1..=REQUESTS).contains(&sent), "{sent} of {REQUESTS} requests arrived");
+    assert!(
+        (1..=REQUESTS).contains(&sent),
+        "{sent} of {REQUESTS} requests arrived"
+    );
 }
 
-/// An expiry of one minute, so that a key that disappears was released. The request deadline is 300 ms.
+/// An expiry of one minute, so that a key that disappears was released. The request deadline is
+/// 300 ms.
 fn one_minute(redsync: &Redsync) -> Mutex {
-    redsync.mutex("name").expiry(Duration::from_secs(60)).timeout_factor(0.005)
+    redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(60))
+        .timeout_factor(0.005)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_lock_cancelled_during_a_delayed_request() {
-    // Shorter than the request deadline in one case; in the other, so long that the client abandons the
-    // connection.
+    // Shorter than the request deadline in one case; in the other, so long that the client abandons
+    // the connection.
     for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
         let route = Route::open().await;
         route.proxy.hold();
-        let locking =
-            tokio::time::timeout(Duration::from_millis(100), one_minute(&route.redsync).lock()).await;
+        let locking = tokio::time::timeout(
+            Duration::from_millis(100),
+            one_minute(&route.redsync).lock(),
+        )
+        .await;
         assert!(locking.is_err(), "the call was cancelled");
         // The time for which the network is silent.
         tokio::time::sleep(pause).await;
 
         route.proxy.pass();
 
-        wait_until("the late SET is applied", DEADLINE, || route.server.command_count("set") > 0);
+        wait_until("the late SET is applied", DEADLINE, || {
+            route.server.command_count("set") > 0
+        });
         wait_until_empty(slice::from_ref(&route.server), SOON);
     }
 }
@@ -133,7 +175,9 @@ async fn the_client_releases_a_lock_cancelled_while_replies_are_dropped() {
         let mutex = one_minute(&route.redsync);
         async move { mutex.lock().await.map(drop) }
     });
-    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
+    wait_until("the SET is applied", DEADLINE, || {
+        route.server.get("name").is_some()
+    });
 
     locking.abort();
 
@@ -148,7 +192,9 @@ async fn the_client_releases_a_lock_cancelled_before_its_connection_broke() {
         let mutex = one_minute(&route.redsync);
         async move { mutex.lock().await.map(drop) }
     });
-    wait_until("the SET is applied", DEADLINE, || route.server.get("name").is_some());
+    wait_until("the SET is applied", DEADLINE, || {
+        route.server.get("name").is_some()
+    });
 
     // From here on, the old connection carries nothing. Only a later request can release the lease.
     route.proxy.refuse();
@@ -185,7 +231,13 @@ async fn a_server_that_lost_its_scripts_costs_one_more_request() {
 
     guard.unlock().await.unwrap();
 
-    assert_eq!((server.command_count("evalsha"), server.command_count("eval")), (1, 1));
+    assert_eq!(
+        (
+            server.command_count("evalsha"),
+            server.command_count("eval")
+        ),
+        (1, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,5 +249,11 @@ async fn that_request_loads_the_script_again() {
 
     next.unlock().await.unwrap();
 
-    assert_eq!((server.command_count("evalsha"), server.command_count("eval")), (1, 0));
+    assert_eq!(
+        (
+            server.command_count("evalsha"),
+            server.command_count("eval")
+        ),
+        (1, 0)
+    );
 }

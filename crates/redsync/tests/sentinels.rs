@@ -1,5 +1,5 @@
-//! Failovers under Sentinel. A replica that takes over may lack leases, and a former primary may go on
-//! granting them.
+//! Failovers under Sentinel. A replica that takes over may lack leases, and a former primary may go
+//! on granting them.
 //!
 //! `REDSYNC_FAILOVERS=20` repeats the failovers under load that often.
 
@@ -13,29 +13,39 @@ use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{RedisServer, Reply, Sentinels, Stopwatch, wait_until};
 use tokio::time::timeout;
 
-/// The longest expiry of all clients here. The primary refuses writes once it has been without replicas for a
-/// second.
+/// The longest expiry of all clients here. The primary refuses writes once it has been without
+/// replicas for a second.
 ///
-/// What is left of it must exceed a failover and the time for which the former primary may go on granting.
+/// What is left of it must exceed a failover and the time for which the former primary may go on
+/// granting.
 const EXPIRY: Duration = Duration::from_secs(12);
 
-/// For how long a server that took over grants nothing: the expiry, the allowance for drift, and the time
-/// that a former primary may go on granting.
+/// For how long a server that took over grants nothing: the expiry, the allowance for drift, and
+/// the time that a former primary may go on granting.
 const PAUSE: Duration = Duration::from_millis(12_122 + 3_000);
 
 fn start() -> Sentinels {
-    Sentinels::builder().min_replicas_to_write(1).min_replicas_max_lag(1).start()
+    Sentinels::builder()
+        .min_replicas_to_write(1)
+        .min_replicas_max_lag(1)
+        .start()
 }
 
 async fn connect_to(url: &str) -> Redsync {
-    Redsync::builder().urls([url]).max_expiry(EXPIRY).connect().await.expect("the sentinels name a primary")
+    Redsync::builder()
+        .urls([url])
+        .max_expiry(EXPIRY)
+        .connect()
+        .await
+        .expect("the sentinels name a primary")
 }
 
 async fn connect(sentinels: &Sentinels) -> Redsync {
     connect_to(&sentinels.url("mymaster")).await
 }
 
-/// Makes the servers look as if they had not failed over for an hour, so that the first lock does not wait.
+/// Makes the servers look as if they had not failed over for an hour, so that the first lock does
+/// not wait.
 async fn settle(sentinels: &Sentinels) {
     connect(sentinels).await;
     age_marker(sentinels.server(sentinels.primary()));
@@ -55,8 +65,8 @@ const MARKER: &str = "{}:redsync:marker";
 async fn withheld(redsync: &Redsync) -> Option<Duration> {
     match redsync.mutex("another").expiry(EXPIRY).try_lock().await {
         Ok(Some(guard)) => {
-            // A release in the background may come too late for the next client, which would find the lock
-            // taken.
+            // A release in the background may come too late for the next client, which would find
+            // the lock taken.
             let _ = guard.unlock().await;
             None
         }
@@ -77,8 +87,15 @@ impl Exclusive {
     #[track_caller]
     fn enter(&self, guard: Guard) -> Arc<Guard> {
         let guard = Arc::new(guard);
-        let former = self.0.lock().unwrap_or_else(PoisonError::into_inner).replace(Arc::clone(&guard));
-        assert!(former.is_none_or(|former| !former.is_valid()), "two clients hold the lock");
+        let former = self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .replace(Arc::clone(&guard));
+        assert!(
+            former.is_none_or(|former| !former.is_valid()),
+            "two clients hold the lock"
+        );
         guard
     }
 
@@ -92,12 +109,17 @@ impl Exclusive {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers() {
-    let rounds: usize = std::env::var("REDSYNC_FAILOVERS").map_or(1, |rounds| rounds.parse().unwrap());
+    let rounds: usize =
+        std::env::var("REDSYNC_FAILOVERS").map_or(1, |rounds| rounds.parse().unwrap());
     let sentinels = start();
     settle(&sentinels).await;
     let exclusive = Exclusive::default();
     for round in 0..rounds {
-        let clients = [connect(&sentinels).await, connect(&sentinels).await, connect(&sentinels).await];
+        let clients = [
+            connect(&sentinels).await,
+            connect(&sentinels).await,
+            connect(&sentinels).await,
+        ];
         let name = format!("lock {round}");
         let guard = clients[0].mutex(&name).expiry(EXPIRY).lock().await.unwrap();
         let guard = exclusive.enter(guard);
@@ -112,11 +134,17 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
                 served.lock().unwrap().push(number);
                 exclusive.leave(guard).await;
             }));
-            wait_until("the waiter is in the queue", DEADLINE, || primary.waiting(&name) == number + 1);
+            wait_until("the waiter is in the queue", DEADLINE, || {
+                primary.waiting(&name) == number + 1
+            });
         }
 
         let is_killed = round % 2 == 0;
-        let old = if is_killed { sentinels.kill_primary() } else { sentinels.stop_primary() };
+        let old = if is_killed {
+            sentinels.kill_primary()
+        } else {
+            sentinels.stop_primary()
+        };
         let new = sentinels.await_new_primary(old);
         if is_killed {
             sentinels.restart(old);
@@ -125,24 +153,50 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
         }
         sentinels.await_replicas();
         let end = guard.valid_until();
-        wait_until("the guard is renewed on the new primary", EXPIRY, || guard.valid_until() > end);
-        assert!(sentinels.server(new).get(&name).is_some_and(|token| token == guard.token().as_str()));
+        wait_until("the guard is renewed on the new primary", EXPIRY, || {
+            guard.valid_until() > end
+        });
+        assert!(
+            sentinels
+                .server(new)
+                .get(&name)
+                .is_some_and(|token| token == guard.token().as_str())
+        );
 
         exclusive.leave(guard).await;
         for waiter in waiting {
-            timeout(PAUSE + DEADLINE, waiter).await.expect("every waiter gets the lock").unwrap();
+            timeout(PAUSE + DEADLINE, waiter)
+                .await
+                .expect("every waiter gets the lock")
+                .unwrap();
         }
-        assert_eq!(*served.lock().unwrap(), (0..10).collect::<Vec<_>>(), "round {round}");
+        assert_eq!(
+            *served.lock().unwrap(),
+            (0..10).collect::<Vec<_>>(),
+            "round {round}"
+        );
     }
 }
 
-/// Takes the lock, and lets a replica take over that lacks the lease. Returns the former holder's guard.
+/// Takes the lock, and lets a replica take over that lacks the lease. Returns the former holder's
+/// guard.
 async fn lose_a_lease(sentinels: &Sentinels, holder: &Redsync) -> Guard {
     let old = sentinels.primary();
-    let guard = holder.mutex("name").expiry(EXPIRY).renew(false).lock().await.unwrap();
-    for replica in (0..3).filter(|number| *number != old).map(|number| sentinels.server(number)) {
+    let guard = holder
+        .mutex("name")
+        .expiry(EXPIRY)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
+    for replica in (0..3)
+        .filter(|number| *number != old)
+        .map(|number| sentinels.server(number))
+    {
         // Stands for a replica that lagged behind.
-        wait_until("the replica has the lease", DEADLINE, || replica.get("name").is_some());
+        wait_until("the replica has the lease", DEADLINE, || {
+            replica.get("name").is_some()
+        });
         replica.command(&["CONFIG", "SET", "replica-read-only", "no"]);
         replica.command(&["DEL", "name"]);
     }
@@ -166,15 +220,28 @@ async fn a_replica_that_takes_over_without_a_lease_grants_it_to_nobody_else() {
     let late = connect(&sentinels).await;
     assert!(withheld(&other).await.is_some() && withheld(&late).await.is_some());
     // The holder's expiry counts, and not that of the client that asks.
-    let short = late.mutex("name").expiry(Duration::from_secs(1)).timeout_factor(0.5);
+    let short = late
+        .mutex("name")
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.5);
     let short = short.try_lock().await.unwrap_err();
     assert!(
         matches!(short.nodes(), [NodeError::Withheld { wait: Some(wait), .. }] if *wait > EXPIRY / 2),
         "{short}"
     );
-    let next = late.mutex("name").expiry(EXPIRY).wait(PAUSE + DEADLINE).lock().await.unwrap();
+    let next = late
+        .mutex("name")
+        .expiry(EXPIRY)
+        .wait(PAUSE + DEADLINE)
+        .lock()
+        .await
+        .unwrap();
     assert!(!guard.is_valid(), "two clients hold the lock");
-    assert!(took_over.elapsed() > PAUSE - Duration::from_secs(3), "{:?}", took_over.elapsed());
+    assert!(
+        took_over.elapsed() > PAUSE - Duration::from_secs(3),
+        "{:?}",
+        took_over.elapsed()
+    );
     next.unlock().await.unwrap();
 }
 
@@ -183,7 +250,12 @@ async fn a_holder_with_too_short_an_expiry_learns_of_its_loss_on_time() {
     let sentinels = start();
     settle(&sentinels).await;
     let holder = connect(&sentinels).await;
-    let guard = holder.mutex("name").expiry(Duration::from_secs(3)).lock().await.unwrap();
+    let guard = holder
+        .mutex("name")
+        .expiry(Duration::from_secs(3))
+        .lock()
+        .await
+        .unwrap();
     sentinels.kill_primary();
 
     assert!(!lost_on_time(&guard).await.was_released());
@@ -195,8 +267,17 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
     let url = format!("{}?failover=off", sentinels.url("mymaster"));
     let (holder, other) = (connect_to(&url).await, connect_to(&url).await);
     let guard = lose_a_lease(&sentinels, &holder).await;
-    let second = other.mutex("name").expiry(EXPIRY).wait(EXPIRY / 2).lock().await.unwrap();
-    assert!(guard.is_valid() && second.is_valid(), "this test no longer shows what the guard is for");
+    let second = other
+        .mutex("name")
+        .expiry(EXPIRY)
+        .wait(EXPIRY / 2)
+        .lock()
+        .await
+        .unwrap();
+    assert!(
+        guard.is_valid() && second.is_valid(),
+        "this test no longer shows what the guard is for"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,7 +288,11 @@ async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_f
     assert_eq!(withheld(&redsync).await, None);
 
     sentinels.server(sentinels.primary()).flushall();
-    assert!(withheld(&redsync).await.is_some_and(|wait| wait > EXPIRY - Duration::from_secs(1)));
+    assert!(
+        withheld(&redsync)
+            .await
+            .is_some_and(|wait| wait > EXPIRY - Duration::from_secs(1))
+    );
 
     settle(&sentinels).await;
     let redsync = connect(&sentinels).await;
@@ -217,30 +302,42 @@ async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_f
     sentinels.await_replicas();
     // The first primary must take over again, and not the third server.
     let third = 3 - first - sentinels.primary();
-    sentinels.server(third).command(&["CONFIG", "SET", "replica-priority", "0"]);
+    sentinels
+        .server(third)
+        .command(&["CONFIG", "SET", "replica-priority", "0"]);
     // A sentinel asks a replica every ten seconds.
     wait_until("the sentinels know the priority", 3 * DEADLINE, || {
         sentinels.sentinels().iter().all(|sentinel| {
             let replicas = sentinel.command(&["SENTINEL", "REPLICAS", "mymaster"]);
-            let is_last = |pair: &[Reply]| pair[0].text() == "slave-priority" && pair[1].text() == "0";
-            replicas.array().iter().any(|replica| replica.array().chunks(2).any(is_last))
+            let is_last =
+                |pair: &[Reply]| pair[0].text() == "slave-priority" && pair[1].text() == "0";
+            replicas
+                .array()
+                .iter()
+                .any(|replica| replica.array().chunks(2).any(is_last))
         })
     });
     let second = sentinels.failover();
     assert_eq!(sentinels.await_new_primary(second), first);
     sentinels.await_replicas();
-    assert!(withheld(&redsync).await.is_some(), "it was a replica for a moment");
+    assert!(
+        withheld(&redsync).await.is_some(),
+        "it was a replica for a moment"
+    );
 }
 
-/// Lets a replica take over while the old primary is well, and forbids the sentinels to demote it. Returns
-/// the number of the old one.
+/// Lets a replica take over while the old primary is well, and forbids the sentinels to demote it.
+/// Returns the number of the old one.
 fn replace_for_maintenance(sentinels: &Sentinels) -> usize {
     let old = sentinels.primary();
-    sentinels.server(old).command(&["ACL", "SETUSER", "default", "-slaveof"]);
+    sentinels
+        .server(old)
+        .command(&["ACL", "SETUSER", "default", "-slaveof"]);
     sentinels.failover()
 }
 
-/// Fails unless the client has left the former primary, or the new one has refused. A time-out shows neither.
+/// Fails unless the client has left the former primary, or the new one has refused. A time-out
+/// shows neither.
 #[track_caller]
 fn assert_primary_was_left(error: &Error) {
     let was_left = match error.nodes() {
@@ -259,17 +356,33 @@ async fn a_client_leaves_a_primary_that_the_sentinels_no_longer_name() {
     let old = replace_for_maintenance(&sentinels);
     let replaced = Stopwatch::start();
     let error = loop {
-        let guard = match redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25).try_lock().await {
+        let guard = match redsync
+            .mutex("name")
+            .expiry(EXPIRY)
+            .timeout_factor(0.25)
+            .try_lock()
+            .await
+        {
             Ok(guard) => guard,
             Err(error) => break error,
         };
         // The time for which a new primary waits for such clients.
-        assert!(replaced.net() < Duration::from_secs(3), "the former primary still grants locks");
+        assert!(
+            replaced.net() < Duration::from_secs(3),
+            "the former primary still grants locks"
+        );
         // The release may be the request that notices it.
         let _ = guard.expect("nobody else asks for it").unlock().await;
     };
     assert_primary_was_left(&error);
-    assert_eq!(sentinels.server(old).command(&["SET", "another", ""]).text(), "OK", "it takes writes");
+    assert_eq!(
+        sentinels
+            .server(old)
+            .command(&["SET", "another", ""])
+            .text(),
+        "OK",
+        "it takes writes"
+    );
     assert!(withheld(&redsync).await.is_some());
 }
 
@@ -278,7 +391,13 @@ async fn a_holder_that_was_idle_asks_the_sentinels_before_an_extension_counts() 
     let sentinels = Sentinels::start();
     settle(&sentinels).await;
     let redsync = connect(&sentinels).await;
-    let guard = redsync.mutex("name").expiry(EXPIRY).renew(false).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(EXPIRY)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let new = sentinels.server(sentinels.await_new_primary(replace_for_maintenance(&sentinels)));
     // The extension can count only if the client stays with the former primary.
     new.set("name", "another", None);
@@ -297,8 +416,19 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     let sentinels = Sentinels::start();
     settle(&sentinels).await;
     let url = sentinels.url("mymaster");
-    let redsync = Redsync::builder().urls([url]).max_expiry(LONG).connect().await.unwrap();
-    let guard = redsync.mutex("name").expiry(LONG).renew(false).lock().await.unwrap();
+    let redsync = Redsync::builder()
+        .urls([url])
+        .max_expiry(LONG)
+        .connect()
+        .await
+        .unwrap();
+    let guard = redsync
+        .mutex("name")
+        .expiry(LONG)
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     let (old, new) = (sentinels.server(0), sentinels.server(1));
     // From now on, the server has the script.
     guard.extend().await.unwrap();
@@ -307,11 +437,18 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     // Unlike a failover, this changes their word at once.
     for sentinel in sentinels.sentinels() {
         sentinel.command(&["SENTINEL", "REMOVE", "mymaster"]);
-        sentinel.command(&["SENTINEL", "MONITOR", "mymaster", "127.0.0.1", &new.port().to_string(), "2"]);
+        sentinel.command(&[
+            "SENTINEL",
+            "MONITOR",
+            "mymaster",
+            "127.0.0.1",
+            &new.port().to_string(),
+            "2",
+        ]);
     }
 
-    // The request does not ask the sentinels, because the client has asked them in the last second. The reply
-    // comes when their word is more than 2 s old.
+    // The request does not ask the sentinels, because the client has asked them in the last second.
+    // The reply comes when their word is more than 2 s old.
     tokio::time::sleep_until(began + Duration::from_millis(800)).await;
     let stalls = Stopwatch::start();
     let (extended, ()) = tokio::join!(guard.extend(), async {
@@ -331,11 +468,19 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
 async fn a_holder_keeps_its_lock_while_its_primary_is_replaced_for_maintenance() {
     let sentinels = start();
     settle(&sentinels).await;
-    let guard = connect(&sentinels).await.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let guard = connect(&sentinels)
+        .await
+        .mutex("name")
+        .expiry(EXPIRY)
+        .lock()
+        .await
+        .unwrap();
     let old = replace_for_maintenance(&sentinels);
     let new = sentinels.server(sentinels.await_new_primary(old));
     let end = guard.valid_until() + EXPIRY / 2;
-    wait_until("the guard is renewed", 2 * EXPIRY, || guard.valid_until() > end || !guard.is_valid());
+    wait_until("the guard is renewed", 2 * EXPIRY, || {
+        guard.valid_until() > end || !guard.is_valid()
+    });
     assert!(guard.is_valid());
     assert_eq!(new.get("name").as_deref(), Some(guard.token().as_str()));
 }
@@ -361,11 +506,18 @@ async fn hung_sentinels_delay_no_lock() {
 async fn silent_sentinels_use_up_no_deadline() {
     // The time-out is 190 ms, and the client waits 200 ms for them.
     let lock = async |redsync: &Redsync, name: &str| {
-        redsync.mutex(name).expiry(Duration::from_millis(3_800)).renew(false).try_lock().await
+        redsync
+            .mutex(name)
+            .expiry(Duration::from_millis(3_800))
+            .renew(false)
+            .try_lock()
+            .await
     };
     let sentinels = Sentinels::start();
     settle(&sentinels).await;
-    sentinels.sentinels()[1..].iter().for_each(RedisServer::pause);
+    sentinels.sentinels()[1..]
+        .iter()
+        .for_each(RedisServer::pause);
 
     let redsync = connect(&sentinels).await;
     assert!(lock(&redsync, "of a new client").await.unwrap().is_some());
@@ -383,7 +535,10 @@ async fn a_former_primary_that_is_promoted_again_grants_nothing_for_a_while() {
         let (server, url) = start_aged().await;
         // The server was never a replica, so this changes nothing else.
         assert_eq!(server.command(&[command, "NO", "ONE"]).text(), "OK");
-        assert!(withheld(&connect_to(&url).await).await.is_some(), "{command}");
+        assert!(
+            withheld(&connect_to(&url).await).await.is_some(),
+            "{command}"
+        );
     }
 }
 
@@ -406,7 +561,11 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
     server.command(&["SLAVEOF", "NO", "ONE"]);
     connect_to(&url).await;
     age_marker(&server);
-    if server.command(&["INFO", "commandstats"]).text().contains("config|resetstat") {
+    if server
+        .command(&["INFO", "commandstats"])
+        .text()
+        .contains("config|resetstat")
+    {
         // No client sees the counter at zero. Redis 6 does not count resets.
         server.command(&["CONFIG", "RESETSTAT"]);
         server.command(&["SLAVEOF", "NO", "ONE"]);
@@ -418,7 +577,11 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
 #[tokio::test(flavor = "multi_thread")]
 async fn released_clients_accept_the_marker() {
     let (server, url) = start_aged().await;
-    for commands in [["SLAVEOF", "NO", "ONE"], ["REPLICAOF", "NO", "ONE"], ["CONFIG", "RESETSTAT", ""]] {
+    for commands in [
+        ["SLAVEOF", "NO", "ONE"],
+        ["REPLICAOF", "NO", "ONE"],
+        ["CONFIG", "RESETSTAT", ""],
+    ] {
         server.command(commands.split(|word| word.is_empty()).next().unwrap());
         connect_to(&url).await;
         let about = server.command(&["INFO", "all"]);
@@ -429,11 +592,21 @@ async fn released_clients_accept_the_marker() {
                 .find_map(|line| line.strip_prefix(name))
                 .map(|value| value.trim_end().to_owned())
         };
-        let calls = field("cmdstat_slaveof:calls=")
-            .map_or("0".to_owned(), |calls| calls.split(',').next().unwrap().to_owned());
-        let expected = format!("{}:{}:{calls} ", field("run_id:").unwrap(), field("master_replid:").unwrap());
+        let calls = field("cmdstat_slaveof:calls=").map_or("0".to_owned(), |calls| {
+            calls.split(',').next().unwrap().to_owned()
+        });
+        let expected = format!(
+            "{}:{}:{calls} ",
+            field("run_id:").unwrap(),
+            field("master_replid:").unwrap()
+        );
         let marker = server.get(MARKER).unwrap();
-        assert!(marker.strip_prefix(&expected).is_some_and(|stamp| stamp.parse::<u64>().is_ok()), "{marker}");
+        assert!(
+            marker
+                .strip_prefix(&expected)
+                .is_some_and(|stamp| stamp.parse::<u64>().is_ok()),
+            "{marker}"
+        );
     }
     // They do not write the other key.
     server.command(&["REPLICAOF", "NO", "ONE"]);
@@ -455,24 +628,47 @@ async fn start_aged() -> (RedisServer, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expiry_above_the_ceiling_is_refused() {
-    let redsync = Redsync::builder().urls(["redis+sentinel://127.0.0.1:1/main"]).build().unwrap();
-    let error = redsync.mutex("name").expiry(Duration::from_secs(11)).try_lock().await.unwrap_err();
+    let redsync = Redsync::builder()
+        .urls(["redis+sentinel://127.0.0.1:1/main"])
+        .build()
+        .unwrap();
+    let error = redsync
+        .mutex("name")
+        .expiry(Duration::from_secs(11))
+        .try_lock()
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    assert!(error.to_string().contains("11s is longer than max_expiry, 10s"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("11s is longer than max_expiry, 10s"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_about_sentinels_say_what_to_do() {
     let sentinels = Sentinels::start();
     let error = connect_error(&sentinels.url("other")).await.to_string();
-    assert!(error.contains("the sentinels watch no primary called \"other\"; `SENTINEL masters`"), "{error}");
+    assert!(
+        error.contains("the sentinels watch no primary called \"other\"; `SENTINEL masters`"),
+        "{error}"
+    );
 
     let server = RedisServer::start();
     let address = server.url().replace("redis://", "");
-    let error = connect_error(&format!("redis+sentinel://{address}/main")).await.to_string();
+    let error = connect_error(&format!("redis+sentinel://{address}/main"))
+        .await
+        .to_string();
     assert!(error.contains("no sentinel answers"), "{error}");
-    let error = connect_error("redis+sentinel://127.0.0.1:1,127.0.0.1:2/main").await.to_string();
-    assert!(error.contains("no sentinel answers: cannot connect: connection refused"), "{error}");
+    let error = connect_error("redis+sentinel://127.0.0.1:1,127.0.0.1:2/main")
+        .await
+        .to_string();
+    assert!(
+        error.contains("no sentinel answers: cannot connect: connection refused"),
+        "{error}"
+    );
 }
 
 async fn connect_error(url: &str) -> Error {

@@ -1,5 +1,5 @@
-//! What a service needs around its locks: a result for finished work, a clean stop, and tests that do not
-//! depend on the background.
+//! What a service needs around its locks: a result for finished work, a clean stop, and tests that
+//! do not depend on the background.
 
 use std::future::pending;
 use std::time::Duration;
@@ -15,7 +15,12 @@ use crate::support::{connect_to, over};
 async fn run_holds_the_lock_during_the_work_and_releases_it() {
     let server = RedisServer::start();
     let mutex = connect_to(&server).await.mutex("name");
-    assert!(mutex.run(async { server.get("name").is_some() }).await.unwrap());
+    assert!(
+        mutex
+            .run(async { server.get("name").is_some() })
+            .await
+            .unwrap()
+    );
     assert_eq!(server.get("name"), None);
     let fenced = mutex.fenced();
     let first = fenced.run(async |fence| fence).await.unwrap();
@@ -46,7 +51,9 @@ async fn run_returns_the_result_although_the_release_fails() {
 #[test]
 fn a_blocking_run_returns_the_result_although_the_release_fails() {
     let server = RedisServer::start();
-    let mutex = redsync::blocking::Redsync::connect([server.url()]).unwrap().mutex("name");
+    let mutex = redsync::blocking::Redsync::connect([server.url()])
+        .unwrap()
+        .mutex("name");
     assert!(mutex.run(|lost| lost.is_valid()).unwrap());
     assert_eq!(
         mutex
@@ -63,7 +70,12 @@ fn a_blocking_run_returns_the_result_although_the_release_fails() {
 #[tokio::test]
 async fn run_stops_the_work_when_the_lock_is_lost() {
     let clock = DrivenClock::new();
-    let mutex = Redsync::builder().urls(["memory:"]).clock(clock.clone()).build().unwrap().mutex("name");
+    let mutex = Redsync::builder()
+        .urls(["memory:"])
+        .clock(clock.clone())
+        .build()
+        .unwrap()
+        .mutex("name");
     let work = async {
         clock.advance(Duration::from_secs(9));
         pending::<()>().await;
@@ -92,19 +104,39 @@ async fn a_shutdown_returns_false_while_a_guard_is_alive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_free_right_after_a_cancelled_wait_or_a_dropped_guard() {
-    let mutex = over(["memory:".to_owned()]).mutex("name").timeout_factor(0.5);
+    let mutex = over(["memory:".to_owned()])
+        .mutex("name")
+        .timeout_factor(0.5);
     for _ in 0..200 {
-        let held = mutex.try_lock().await.unwrap().expect("the guard was dropped");
-        assert!(timeout(Duration::from_millis(1), mutex.lock()).await.is_err());
+        let held = mutex
+            .try_lock()
+            .await
+            .unwrap()
+            .expect("the guard was dropped");
+        assert!(
+            timeout(Duration::from_millis(1), mutex.lock())
+                .await
+                .is_err()
+        );
         held.unlock().await.unwrap();
-        drop(mutex.try_lock().await.unwrap().expect("the waiter has left"));
+        drop(
+            mutex
+                .try_lock()
+                .await
+                .unwrap()
+                .expect("the waiter has left"),
+        );
     }
 }
 
 #[tokio::test]
 async fn a_loss_is_not_its_own_cause() {
     let (server, clock) = (RedisServer::start(), DrivenClock::new());
-    let redsync = Redsync::builder().urls([server.url()]).clock(clock.clone()).build().unwrap();
+    let redsync = Redsync::builder()
+        .urls([server.url()])
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     let guard = redsync.mutex("b").renew(false).lock().await.unwrap();
     clock.advance(Duration::from_millis(7_900));
     let (late, ()) =
@@ -118,10 +150,19 @@ async fn a_loss_is_not_its_own_cause() {
 async fn a_shutdown_waits_for_a_release_that_is_under_way() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").timeout_factor(0.5).lock().await.unwrap();
+    let guard = redsync
+        .mutex("name")
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap();
     server.pause();
     tokio::spawn(guard.unlock());
-    assert!(timeout(Duration::from_millis(100), redsync.shutdown()).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(100), redsync.shutdown())
+            .await
+            .is_err()
+    );
     server.resume();
     assert!(redsync.shutdown().await);
 }

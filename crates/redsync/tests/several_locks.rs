@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, over, wait_until_empty};
+use crate::support::{
+    DEADLINE, assert_contains, connect, connect_to, keys_on, over, wait_until_empty,
+};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -18,15 +20,16 @@ use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
 use redsync_testkit::{Client, RedisServer, servers, wait_until};
 use tokio::task::yield_now;
 
-/// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and the nodes'
-/// URLs.
+/// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and
+/// the nodes' URLs.
 const WORKER: &str = "REDSYNC_TEST_SETS_WORKER";
 const WORKERS: u64 = 16;
 
 /// A wait that outlasts a stall of the machine, in which nodes would seem to fail.
 const SHORT_WAIT: Duration = Duration::from_millis(400);
 
-/// 16 processes lock random sets of names that overlap. `REDSYNC_SETS` is the number of sets in all.
+/// 16 processes lock random sets of names that overlap. `REDSYNC_SETS` is the number of sets in
+/// all.
 #[test]
 fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
     let sets: u64 = env::var("REDSYNC_SETS").map_or(320, |sets| sets.parse().expect("a number"));
@@ -36,17 +39,32 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
         let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
         let mut workers: Vec<Worker> = (0..WORKERS)
             .map(|number| {
-                Worker::start(&format!("{number} {} {seed} {}", sets.div_ceil(WORKERS), urls.join(" ")))
+                Worker::start(&format!(
+                    "{number} {} {seed} {}",
+                    sets.div_ceil(WORKERS),
+                    urls.join(" ")
+                ))
             })
             .collect();
 
         // Waiting for one lock of a dead process takes 8 s. A deadlock lasts for ever.
         let within = DEADLINE * 3 + Duration::from_millis(50) * u32::try_from(sets).unwrap();
         let began = Instant::now();
-        wait_until("all workers end", within, || workers.iter_mut().all(Worker::has_succeeded));
+        wait_until("all workers end", within, || {
+            workers.iter_mut().all(Worker::has_succeeded)
+        });
 
-        println!("{sets} sets on {} nodes in {:?}", servers.len(), began.elapsed());
-        let locks = || keys_on(&servers).into_iter().filter(|(_, key)| !key.ends_with(":fence")).count();
+        println!(
+            "{sets} sets on {} nodes in {:?}",
+            servers.len(),
+            began.elapsed()
+        );
+        let locks = || {
+            keys_on(&servers)
+                .into_iter()
+                .filter(|(_, key)| !key.ends_with(":fence"))
+                .count()
+        };
         wait_until("no lock is left", DEADLINE, || locks() == 0);
     }
 }
@@ -56,24 +74,36 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
 fn worker() {
     let Ok(order) = env::var(WORKER) else { return };
     let words: Vec<&str> = order.split(' ').collect();
-    let [number, sets, seed] = [0, 1, 2].map(|index| words[index].parse::<u64>().expect("a number"));
+    let [number, sets, seed] =
+        [0, 1, 2].map(|index| words[index].parse::<u64>().expect("a number"));
     let urls = words[3..].iter().map(|url| (*url).to_owned());
     let first = words[3].strip_prefix("redis://").expect("a plain URL");
     let mut records = Client::connect(first).expect("the testkit's servers answer");
     let mut random = StdRng::seed_from_u64(seed * WORKERS + number);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let redsync = over(urls);
         for _ in 0..sets {
             let size = random.random_range(1..=4);
-            let names: Vec<&str> =
-                ["a", "b", "c", "d", "e", "f"].sample(&mut random, size).copied().collect();
+            let names: Vec<&str> = ["a", "b", "c", "d", "e", "f"]
+                .sample(&mut random, size)
+                .copied()
+                .collect();
             // So many processes keep each other from the processors.
-            let guards =
-                redsync.lock_all(&names).timeout_factor(0.25).lock().await.expect("the nodes answer");
+            let guards = redsync
+                .lock_all(&names)
+                .timeout_factor(0.25)
+                .lock()
+                .await
+                .expect("the nodes answer");
             for name in &names {
                 let busy = format!("busy:{name}");
-                let reply = records.ask(&["SET", &busy, &number.to_string(), "NX", "EX", "60"]).unwrap();
+                let reply = records
+                    .ask(&["SET", &busy, &number.to_string(), "NX", "EX", "60"])
+                    .unwrap();
                 assert_eq!(reply.text(), "OK", "{name} has another holder");
             }
             // Long enough for others to meet these locks.
@@ -82,7 +112,10 @@ fn worker() {
             for name in &names {
                 records.ask(&["DEL", &format!("busy:{name}")]).unwrap();
             }
-            guards.unlock().await.expect("the locks were held until now");
+            guards
+                .unlock()
+                .await
+                .expect("the locks were held until now");
         }
     });
 }
@@ -92,13 +125,23 @@ struct Worker(Child);
 impl Worker {
     fn start(order: &str) -> Self {
         let mut worker = Command::new(env::current_exe().unwrap());
-        worker.args(["--exact", "several_locks::worker", "--ignored", "--test-threads=1"]).env(WORKER, order);
+        worker
+            .args([
+                "--exact",
+                "several_locks::worker",
+                "--ignored",
+                "--test-threads=1",
+            ])
+            .env(WORKER, order);
         Self(worker.stdout(Stdio::null()).spawn().unwrap())
     }
 
     fn has_succeeded(&mut self) -> bool {
         let ended = self.0.try_wait().unwrap();
-        assert!(ended.is_none_or(|status| status.success()), "a worker failed");
+        assert!(
+            ended.is_none_or(|status| status.success()),
+            "a worker failed"
+        );
         ended.is_some()
     }
 }
@@ -117,14 +160,20 @@ async fn free_locks_take_one_round_trip() {
         let far = Far::new(nodes);
         let began = far.clock.now();
 
-        let guards = far.run_to_end(all(far.redsync.lock_all(["c", "a", "b", "a"]))).await;
+        let guards = far
+            .run_to_end(all(far.redsync.lock_all(["c", "a", "b", "a"])))
+            .await;
 
         assert_eq!(far.clock.now(), began + ROUND_TRIP);
         let names: Vec<&str> = guards.iter().map(|guard| guard.name().as_str()).collect();
         assert_eq!(names, ["a", "b", "c"]);
-        assert_eq!((far.times_of("").len(), far.times_of("Acquire").len()), (3 * nodes, 3 * nodes));
+        assert_eq!(
+            (far.times_of("").len(), far.times_of("Acquire").len()),
+            (3 * nodes, 3 * nodes)
+        );
 
-        far.run_to_end(async move { guards.unlock().await.unwrap() }).await;
+        far.run_to_end(async move { guards.unlock().await.unwrap() })
+            .await;
         assert_eq!(far.clock.now(), began + ROUND_TRIP * 2);
     }
 }
@@ -132,7 +181,9 @@ async fn free_locks_take_one_round_trip() {
 #[tokio::test]
 async fn all_locks_are_renewed_together() {
     let far = Far::new(1);
-    let guards = far.run_to_end(all(far.redsync.lock_all(["a", "b", "c"]))).await;
+    let guards = far
+        .run_to_end(all(far.redsync.lock_all(["a", "b", "c"])))
+        .await;
 
     while far.times_of("Extend").len() < 30 {
         far.step().await;
@@ -140,15 +191,19 @@ async fn all_locks_are_renewed_together() {
 
     assert!(guards.is_valid());
     let times = far.times_of("Extend");
-    assert!(times.chunks_exact(3).all(|batch| batch[0] == batch[2]), "{times:?}");
+    assert!(
+        times.chunks_exact(3).all(|batch| batch[0] == batch[2]),
+        "{times:?}"
+    );
 }
 
 #[tokio::test]
 async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
     let options = LockOptions::new();
-    for (options, least) in
-        [(options.clone().renew(false), 7_500), (options.max_hold(Duration::from_secs(8)), 5_000)]
-    {
+    for (options, least) in [
+        (options.clone().renew(false), 7_500),
+        (options.max_hold(Duration::from_secs(8)), 5_000),
+    ] {
         let far = Far::new(1);
         let taken = far.run_to_end(all(far.redsync.lock_all(["b"]))).await;
         let waiting = tokio::spawn(all(far.redsync.lock_all(["a", "b"]).with(options)));
@@ -157,7 +212,11 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
             far.step().await;
         }
         assert_eq!(far.times_of("Acquire a").len(), 1);
-        assert_eq!(far.times_of("Enter a").len(), 0, "the first lock was never lost");
+        assert_eq!(
+            far.times_of("Enter a").len(),
+            0,
+            "the first lock was never lost"
+        );
 
         drop(taken);
         let guards = far.run_to_end(async { waiting.await.unwrap() }).await;
@@ -165,7 +224,11 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
         far.settle().await;
         far.clock.advance(ROUND_TRIP);
         far.settle().await;
-        assert!(guards.remaining() >= Duration::from_millis(least), "{:?}", guards.remaining());
+        assert!(
+            guards.remaining() >= Duration::from_millis(least),
+            "{:?}",
+            guards.remaining()
+        );
     }
 }
 
@@ -177,13 +240,25 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
         let taken = ann.mutex("b").fail_fast(false).lock().await.unwrap();
 
         let waiting = tokio::spawn(all(bob.lock_all(["a", "b", "c"])));
-        wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("b") == 1));
+        wait_until("the caller waits", DEADLINE, || {
+            servers.iter().all(|server| server.waiting("b") == 1)
+        });
 
         assert!(ann.mutex("a").try_lock().await.unwrap().is_none());
-        wait_until("the later lock is free", DEADLINE, || servers.iter().all(|it| it.get("c").is_none()));
-        let later = ann.mutex("c").fail_fast(false).wait(DEADLINE).lock().await.unwrap();
+        wait_until("the later lock is free", DEADLINE, || {
+            servers.iter().all(|it| it.get("c").is_none())
+        });
+        let later = ann
+            .mutex("c")
+            .fail_fast(false)
+            .wait(DEADLINE)
+            .lock()
+            .await
+            .unwrap();
         taken.unlock().await.unwrap();
-        wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("c") == 1));
+        wait_until("the caller waits", DEADLINE, || {
+            servers.iter().all(|server| server.waiting("c") == 1)
+        });
         later.unlock().await.unwrap();
         let guards = waiting.await.unwrap();
         assert!(guards.is_valid() && guards.iter().len() == 3);
@@ -195,15 +270,28 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_comes_before_later_ones_in_each_queue() {
     let server = RedisServer::start();
-    let (ann, bob, eve) = (connect_to(&server).await, connect_to(&server).await, connect_to(&server).await);
-    let (a, b) = (ann.mutex("a").lock().await.unwrap(), ann.mutex("b").lock().await.unwrap());
+    let (ann, bob, eve) = (
+        connect_to(&server).await,
+        connect_to(&server).await,
+        connect_to(&server).await,
+    );
+    let (a, b) = (
+        ann.mutex("a").lock().await.unwrap(),
+        ann.mutex("b").lock().await.unwrap(),
+    );
     let first = tokio::spawn(all(bob.lock_all(["a", "b"])));
-    wait_until("the first caller waits", DEADLINE, || server.waiting("a") == 1);
+    wait_until("the first caller waits", DEADLINE, || {
+        server.waiting("a") == 1
+    });
     let second = tokio::spawn(all(eve.lock_all(["b"])));
-    wait_until("the second caller waits", DEADLINE, || server.waiting("b") == 1);
+    wait_until("the second caller waits", DEADLINE, || {
+        server.waiting("b") == 1
+    });
 
     a.unlock().await.unwrap();
-    wait_until("both wait for the same lock", DEADLINE, || server.waiting("b") == 2);
+    wait_until("both wait for the same lock", DEADLINE, || {
+        server.waiting("b") == 2
+    });
     b.unlock().await.unwrap();
 
     let guards = first.await.unwrap();
@@ -219,21 +307,37 @@ async fn a_lock_that_is_lost_during_the_wait_is_acquired_again() {
     let taken = ann.mutex("b").lock().await.unwrap();
     let reports = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&reports);
-    let locks = bob.lock_all(["a", "b"]).expiry(Duration::from_secs(1)).timeout_factor(0.25);
-    let waiting = tokio::spawn(all(locks.on_lost(move |_| _ = counted.fetch_add(1, Ordering::SeqCst))));
+    let locks = bob
+        .lock_all(["a", "b"])
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.25);
+    let waiting = tokio::spawn(all(
+        locks.on_lost(move |_| _ = counted.fetch_add(1, Ordering::SeqCst))
+    ));
     wait_until("the caller waits", DEADLINE, || server.waiting("b") == 1);
 
     server.command(&["SET", "a", "another client"]);
-    wait_until("the caller waits for the lost lock", DEADLINE, || server.waiting("a") == 1);
-    wait_until("the caller has left the other queue", DEADLINE, || server.waiting("b") == 0);
+    wait_until("the caller waits for the lost lock", DEADLINE, || {
+        server.waiting("a") == 1
+    });
+    wait_until("the caller has left the other queue", DEADLINE, || {
+        server.waiting("b") == 0
+    });
     server.command(&["DEL", "a"]);
     taken.unlock().await.unwrap();
 
     let guards = waiting.await.unwrap();
     for guard in &guards {
-        assert_eq!(server.get(guard.name().as_str()).as_deref(), Some(guard.token().as_str()));
+        assert_eq!(
+            server.get(guard.name().as_str()).as_deref(),
+            Some(guard.token().as_str())
+        );
     }
-    assert_eq!(reports.load(Ordering::SeqCst), 0, "the caller had no locks to lose");
+    assert_eq!(
+        reports.load(Ordering::SeqCst),
+        0,
+        "the caller had no locks to lose"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,9 +346,15 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     let redsync = connect_to(&server).await;
     let reports = Arc::new(Mutex::new(Vec::new()));
     let told = Arc::clone(&reports);
-    let locks = redsync.lock_all(["a", "b", "c"]).expiry(Duration::from_secs(1)).timeout_factor(0.5);
-    let guards =
-        locks.on_lost(move |lost| told.lock().unwrap().push(lost.name().to_string())).lock().await.unwrap();
+    let locks = redsync
+        .lock_all(["a", "b", "c"])
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.5);
+    let guards = locks
+        .on_lost(move |lost| told.lock().unwrap().push(lost.name().to_string()))
+        .lock()
+        .await
+        .unwrap();
 
     server.command(&["DEL", "b"]);
     let lost = guards.run(std::future::pending::<()>()).await.unwrap_err();
@@ -254,11 +364,15 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     assert_eq!(guards.remaining(), Duration::ZERO);
     assert_eq!(guards.extend().await.unwrap_err().kind(), ErrorKind::Lost);
     server.command(&["DEL", "c"]);
-    wait_until("the second lock is lost too", DEADLINE, || !guards.get("c").unwrap().is_valid());
+    wait_until("the second lock is lost too", DEADLINE, || {
+        !guards.get("c").unwrap().is_valid()
+    });
     let error = guards.unlock().await.unwrap_err();
     assert_contains(&error.to_string(), &["lock \"b\" was lost"]);
     wait_until_empty(&[server], DEADLINE);
-    wait_until("the loss is reported", DEADLINE, || !reports.lock().unwrap().is_empty());
+    wait_until("the loss is reported", DEADLINE, || {
+        !reports.lock().unwrap().is_empty()
+    });
     assert_eq!(*reports.lock().unwrap(), ["b"]);
 }
 
@@ -271,26 +385,47 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
     let is_left = || keys_on(&servers).iter().any(|(_, key)| key != "b");
     // Less than the expiry, so that only a release ends a lease.
     let soon = Duration::from_secs(5);
-    wait_until("all nodes have the key", DEADLINE, || keys_on(&servers).len() == 3);
+    wait_until("all nodes have the key", DEADLINE, || {
+        keys_on(&servers).len() == 3
+    });
 
     assert!(three().try_lock().await.unwrap().is_none());
     // The call waits only for a majority of the releases.
     for name in ["a", "c"] {
-        assert!(servers.iter().filter(|server| server.get(name).is_some()).count() <= 1, "{name} is held");
+        assert!(
+            servers
+                .iter()
+                .filter(|server| server.get(name).is_some())
+                .count()
+                <= 1,
+            "{name} is held"
+        );
     }
     wait_until("nothing is left", soon, || !is_left());
     for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(SHORT_WAIT)] {
         let error = three().wait(wait).lock().await.unwrap_err();
-        assert_eq!((error.kind(), error.name().unwrap().as_str()), (ErrorKind::Taken, "b"));
+        assert_eq!(
+            (error.kind(), error.name().unwrap().as_str()),
+            (ErrorKind::Taken, "b")
+        );
         wait_until("nothing is left", soon, || !is_left());
     }
     let waiting = tokio::spawn(all(three()));
-    wait_until("the caller waits", DEADLINE, || servers.iter().all(|server| server.waiting("b") == 1));
+    wait_until("the caller waits", DEADLINE, || {
+        servers.iter().all(|server| server.waiting("b") == 1)
+    });
     waiting.abort();
     wait_until("nothing is left", soon, || !is_left());
 
     taken.unlock().await.unwrap();
-    three().try_lock().await.unwrap().expect("all are free").unlock().await.unwrap();
+    three()
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("all are free")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -303,17 +438,25 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
         assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
         assert_contains(&error.to_string(), &["lock \"b\"", "would deadlock"]);
         let limited = redsync.lock_all(["a", "b"]).wait(SHORT_WAIT).lock().await;
-        assert_eq!(limited.unwrap_err().kind(), ErrorKind::Taken, "a wait with a limit cannot deadlock");
+        assert_eq!(
+            limited.unwrap_err().kind(),
+            ErrorKind::Taken,
+            "a wait with a limit cannot deadlock"
+        );
         held.unlock().await.unwrap();
     };
     nested(redsync.clone()).await;
     let in_a_task = redsync.clone();
-    tokio::spawn(async move { nested(in_a_task).await }).await.unwrap();
+    tokio::spawn(async move { nested(in_a_task).await })
+        .await
+        .unwrap();
 
     // Another task may have the lock.
     let held = redsync.lock_all(["b"]).lock().await.unwrap();
     let waiting = tokio::spawn(all(redsync.lock_all(["a", "b"])));
-    wait_until("the other task waits", DEADLINE, || server.waiting("b") == 1);
+    wait_until("the other task waits", DEADLINE, || {
+        server.waiting("b") == 1
+    });
     held.unlock().await.unwrap();
     waiting.await.unwrap().unlock().await.unwrap();
 }
@@ -359,24 +502,36 @@ struct Far {
 impl Far {
     fn new(nodes: usize) -> Self {
         let clock = DrivenClock::new();
-        let nodes: Vec<_> = (0..nodes).map(|_| Scripted::with_clock(clock.clone())).collect();
+        let nodes: Vec<_> = (0..nodes)
+            .map(|_| Scripted::with_clock(clock.clone()))
+            .collect();
         for node in &nodes {
             let clock = clock.clone();
-            node.applies_after(Kind::ALL, move || clock.sleep_until(clock.now() + ROUND_TRIP));
+            node.applies_after(Kind::ALL, move || {
+                clock.sleep_until(clock.now() + ROUND_TRIP)
+            });
         }
         let builder = Redsync::builder().clock(clock.clone()).restart_guard(false);
-        Self { redsync: builder.nodes(nodes.clone()).build().unwrap(), clock, nodes }
+        Self {
+            redsync: builder.nodes(nodes.clone()).build().unwrap(),
+            clock,
+            nodes,
+        }
     }
 
     /// The times of all requests whose kind and name begin with `what`, node by node.
     fn times_of(&self, what: &str) -> Vec<redsync::clock::Instant> {
         let requests = self.nodes.iter().flat_map(|node| node.requests(Kind::ALL));
-        let matching = requests.filter(|asked| format!("{:?} {}", asked.kind, asked.name).starts_with(what));
+        let matching =
+            requests.filter(|asked| format!("{:?} {}", asked.kind, asked.name).starts_with(what));
         matching.map(|asked| asked.sent).collect()
     }
 
     /// Runs `work` in a task, and advances the clock from sleeper to sleeper until its end.
-    async fn run_to_end<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+    async fn run_to_end<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let (task, began) = (tokio::spawn(work), Instant::now());
         self.settle().await;
         while !task.is_finished() {

@@ -18,8 +18,14 @@ const TRUSTED: Duration = Duration::from_millis(8_000 - 80 - 2);
 
 fn simulated(nodes: usize) -> (DrivenClock, Redsync) {
     let clock = DrivenClock::new();
-    let nodes: Vec<_> = (0..nodes).map(|_| MemoryNode::with_clock(clock.clone())).collect();
-    let redsync = Redsync::builder().clock(clock.clone()).nodes(nodes).build().unwrap();
+    let nodes: Vec<_> = (0..nodes)
+        .map(|_| MemoryNode::with_clock(clock.clone()))
+        .collect();
+    let redsync = Redsync::builder()
+        .clock(clock.clone())
+        .nodes(nodes)
+        .build()
+        .unwrap();
     (clock, redsync)
 }
 
@@ -35,7 +41,11 @@ async fn run_to_end<T>(clock: &DrivenClock, task: JoinHandle<T>) -> T {
     let began = std::time::Instant::now();
     settle().await;
     while !task.is_finished() {
-        assert!(began.elapsed() < DEADLINE, "the task never ends, at {:?}", clock.now());
+        assert!(
+            began.elapsed() < DEADLINE,
+            "the task never ends, at {:?}",
+            clock.now()
+        );
         if let Some(next) = clock.next_wake() {
             clock.advance(next.saturating_since(clock.now()));
         }
@@ -149,12 +159,22 @@ async fn a_waiter_gets_the_lock_when_the_lease_ends() {
         let abandoned = held(&redsync, 100 * SECOND).await;
         let end = clock.now() + 100 * SECOND;
         abandoned.into_lease();
-        let wait = if polls { Wait::forever().retry_delay(SECOND) } else { Wait::forever() };
+        let wait = if polls {
+            Wait::forever().retry_delay(SECOND)
+        } else {
+            Wait::forever()
+        };
         let mutex = redsync.mutex("name").wait(wait);
 
-        let guard = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await })).await.unwrap();
+        let guard = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
+            .await
+            .unwrap();
 
-        assert!(clock.now() >= end && clock.now() <= end + late, "{:?}", clock.now());
+        assert!(
+            clock.now() >= end && clock.now() <= end + late,
+            "{:?}",
+            clock.now()
+        );
         assert!(guard.is_valid());
     }
 }
@@ -178,7 +198,9 @@ async fn a_waiter_gets_the_lock_at_the_moment_of_the_unlock() {
 async fn a_polling_caller_gets_the_lock_at_its_next_try_after_an_unlock() {
     let (clock, redsync) = simulated(3);
     let guard = held(&redsync, HOUR).await;
-    let mutex = redsync.mutex("name").wait(Wait::forever().retry_delay(SECOND));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::forever().retry_delay(SECOND));
     let waiting = tokio::spawn(async move { mutex.lock().await });
     settle().await;
     let next_try = clock.now() + SECOND;
@@ -193,10 +215,16 @@ async fn a_polling_caller_gets_the_lock_at_its_next_try_after_an_unlock() {
 async fn a_wait_ends_exactly_at_its_limit() {
     let (clock, redsync) = simulated(3);
     let _held = held(&redsync, 10 * HOUR).await;
-    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(300 * SECOND), 7 * SECOND) {
+    for mutex in both_ways(
+        &redsync.mutex("name"),
+        Wait::up_to(300 * SECOND),
+        7 * SECOND,
+    ) {
         let begun = clock.now();
 
-        let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await })).await.unwrap_err();
+        let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
+            .await
+            .unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_eq!(clock.now(), begun + 300 * SECOND);
@@ -227,9 +255,13 @@ async fn polling_gives_up_after_32_tries_and_31_pauses() {
     let (clock, redsync) = simulated(1);
     let _held = held(&redsync, HOUR).await;
     let begun = clock.now();
-    let mutex = redsync.mutex("name").wait(Wait::tries(32).retry_delay(SECOND));
+    let mutex = redsync
+        .mutex("name")
+        .wait(Wait::tries(32).retry_delay(SECOND));
 
-    let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await })).await.unwrap_err();
+    let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     assert_eq!(clock.now(), begun + 31 * SECOND);
@@ -242,7 +274,9 @@ async fn polling_pauses_for_50_to_250_ms_by_default() {
     let begun = clock.now();
     let mutex = redsync.mutex("name").wait(Wait::tries(32));
 
-    let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await })).await.unwrap_err();
+    let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
+        .await
+        .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     let took = clock.now().saturating_since(begun);
@@ -282,7 +316,10 @@ async fn inspect_reports_the_exact_remaining_time() {
     let LockState::Held(holder) = state else {
         panic!("{state:?}");
     };
-    assert_eq!(holder.time_left(), TimeLeft::For(HOUR - Duration::from_millis(1234)));
+    assert_eq!(
+        holder.time_left(),
+        TimeLeft::For(HOUR - Duration::from_millis(1234))
+    );
     guard.unlock().await.unwrap();
 }
 
@@ -294,7 +331,13 @@ async fn no_two_guards_are_valid_at_the_same_time() {
     // No divisor of the expiry, so that the test meets every phase of a lease.
     for _ in 0..2_000 {
         clock.advance(Duration::from_millis(37));
-        if let Some(guard) = redsync.mutex("name").expiry(SECOND).try_lock().await.unwrap() {
+        if let Some(guard) = redsync
+            .mutex("name")
+            .expiry(SECOND)
+            .try_lock()
+            .await
+            .unwrap()
+        {
             let overlaps = last.as_ref().is_some_and(Guard::is_valid);
             assert!(!overlaps, "two guards at {:?}", clock.now());
             taken_over += 1;

@@ -1,5 +1,6 @@
-//! The whole library on memory nodes, a network with random delays and a driven clock. Each of thousands of
-//! schedules follows from its seed. A failure prints its seed; `REDSYNC_SEED=n` repeats that schedule.
+//! The whole library on memory nodes, a network with random delays and a driven clock. Each of
+//! thousands of schedules follows from its seed. A failure prints its seed; `REDSYNC_SEED=n`
+//! repeats that schedule.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
@@ -56,13 +57,15 @@ impl Schedule {
             nodes: [1, 3, 3, 5][random.random_range(0..4)],
             clients: random.random_range(2..=6),
             turns: random.random_range(1..=3),
-            longest_delay: [Duration::from_micros(200), millis(2), millis(20)][random.random_range(0..3)],
+            longest_delay: [Duration::from_micros(200), millis(2), millis(20)]
+                [random.random_range(0..3)],
             longest_hold: [Duration::ZERO, millis(2), millis(30)][random.random_range(0..3)],
             longest_pause: [Duration::ZERO, millis(5), millis(60)][random.random_range(0..3)],
             trouble,
             is_fenced: random.random_bool(0.5),
             // Then the order of arrival is known only after the nodes have answered.
-            has_wrong_clocks: matches!(trouble, Trouble::Cuts | Trouble::Crashes) && random.random_bool(0.3),
+            has_wrong_clocks: matches!(trouble, Trouble::Cuts | Trouble::Crashes)
+                && random.random_bool(0.3),
         }
     }
 }
@@ -80,7 +83,9 @@ impl Clock for WrongClock {
     }
 
     fn wall_micros(&self) -> u64 {
-        self.clock.wall_micros().saturating_add_signed(self.by_micros)
+        self.clock
+            .wall_micros()
+            .saturating_add_signed(self.by_micros)
     }
 
     fn sleep_until(&self, end: Instant) -> Sleep {
@@ -117,18 +122,30 @@ impl World {
     fn client(&self, number: usize) -> Client {
         let routes: Vec<Route> = (0..self.nodes.len())
             .map(|node| {
-                let seed = self.schedule.seed.wrapping_mul(1_000_003) ^ ((number * 16 + node) as u64);
-                Route::new(&self.nodes[node], &self.clock, seed, self.schedule.longest_delay)
+                let seed =
+                    self.schedule.seed.wrapping_mul(1_000_003) ^ ((number * 16 + node) as u64);
+                Route::new(
+                    &self.nodes[node],
+                    &self.clock,
+                    seed,
+                    self.schedule.longest_delay,
+                )
             })
             .collect();
         let by_micros = match self.schedule.has_wrong_clocks {
             true => [0, 300_000_000, -300_000_000][number % 3],
             false => 0,
         };
-        let builder = Redsync::builder().clock(WrongClock { clock: self.clock.clone(), by_micros });
+        let builder = Redsync::builder().clock(WrongClock {
+            clock: self.clock.clone(),
+            by_micros,
+        });
         Client {
             number,
-            redsync: builder.nodes(routes.iter().map(Route::node).collect::<Vec<_>>()).build().unwrap(),
+            redsync: builder
+                .nodes(routes.iter().map(Route::node).collect::<Vec<_>>())
+                .build()
+                .unwrap(),
             routes,
         }
     }
@@ -141,16 +158,23 @@ impl World {
 
     fn fail(&self, why: &str) -> ! {
         let log = &self.watch.lock().unwrap().log;
-        panic!("{why}\n{:?}\nrepeat with REDSYNC_SEED={}\n{log}", self.schedule, self.schedule.seed);
+        panic!(
+            "{why}\n{:?}\nrepeat with REDSYNC_SEED={}\n{log}",
+            self.schedule, self.schedule.seed
+        );
     }
 
-    /// Records an acquisition. Fails if another client holds the lock, or if the fence is not larger than
-    /// every earlier one.
+    /// Records an acquisition. Fails if another client holds the lock, or if the fence is not
+    /// larger than every earlier one.
     fn acquired(&self, client: usize, asked: Instant, guard: &Arc<Guard>, fence: Option<Fence>) {
-        self.note(format_args!("client {client} holds the lock with fence {fence:?}"));
+        self.note(format_args!(
+            "client {client} holds the lock with fence {fence:?}"
+        ));
         let former = self.watch.lock().unwrap().fence;
         if fence.is_some() && fence <= former {
-            self.fail(&format!("client {client} has fence {fence:?} after {former:?}"));
+            self.fail(&format!(
+                "client {client} has fence {fence:?} after {former:?}"
+            ));
         }
         self.watch.lock().unwrap().fence = fence.or(former);
         let other = {
@@ -162,13 +186,19 @@ impl World {
             other
         };
         if let Some(other) = other {
-            self.fail(&format!("clients {other} and {client} hold the lock at the same time"));
+            self.fail(&format!(
+                "clients {other} and {client} hold the lock at the same time"
+            ));
         }
     }
 
     fn releases(&self, client: usize, guard: Arc<Guard>) -> Guard {
         self.note(format_args!("client {client} releases"));
-        self.watch.lock().unwrap().guards.retain(|(_, held)| !Arc::ptr_eq(held, &guard));
+        self.watch
+            .lock()
+            .unwrap()
+            .guards
+            .retain(|(_, held)| !Arc::ptr_eq(held, &guard));
         Arc::into_inner(guard).expect("only the watch has another reference")
     }
 
@@ -191,9 +221,13 @@ fn now_or_never<T>(mut answer: redsync::node::Answer<'_, T>) -> T {
 
 /// Raises the fence counter to `number`, as a holder may.
 fn count_to(node: &MemoryNode, number: u64) {
-    let (name, token) = (LockName::new("name").unwrap(), Token::from_text("before").unwrap());
+    let (name, token) = (
+        LockName::new("name").unwrap(),
+        Token::from_text("before").unwrap(),
+    );
     let proposal = Proposal::new(Fence::new(number).unwrap(), Proposal::DEFAULT_RETENTION);
-    let claim = Claim::new(name.clone(), token.clone(), Expiry::new(EXPIRY).unwrap()).fenced(proposal);
+    let claim =
+        Claim::new(name.clone(), token.clone(), Expiry::new(EXPIRY).unwrap()).fenced(proposal);
     now_or_never(node.acquire(&claim));
     now_or_never(node.extend(&claim, IfFree::Leave));
     now_or_never(node.release(&name, &token, Succession::HandOver));
@@ -213,9 +247,17 @@ async fn take_turns(world: Arc<World>, client: Client) {
         let token = move || {
             let drawn = tokens.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             // The first 16 characters of a token serve as its random part.
-            format!("{:016x}-{number}-{turn}-{drawn}", (number * 31 + turn * 7 + drawn) as u64 * 0x9e37_79b9)
+            format!(
+                "{:016x}-{number}-{turn}-{drawn}",
+                (number * 31 + turn * 7 + drawn) as u64 * 0x9e37_79b9
+            )
         };
-        let mutex = client.redsync.mutex("name").expiry(EXPIRY).renew(false).token_fn(token);
+        let mutex = client
+            .redsync
+            .mutex("name")
+            .expiry(EXPIRY)
+            .renew(false)
+            .token_fn(token);
         let asked = world.clock.now();
         world.note(format_args!("client {number} asks"));
         let cancels = world.schedule.trouble == Trouble::Cancellations
@@ -243,7 +285,9 @@ async fn take_turns(world: Arc<World>, client: Client) {
         } else {
             match lock().await {
                 Ok(locked) => locked,
-                Err::<_, redsync::Error>(error) => world.fail(&format!("client {number} failed: {error}")),
+                Err::<_, redsync::Error>(error) => {
+                    world.fail(&format!("client {number} failed: {error}"))
+                }
             }
         };
         let guard = Arc::new(guard);
@@ -267,13 +311,23 @@ async fn settle() {
 async fn run(schedule: Schedule) -> Arc<World> {
     let clock = DrivenClock::new();
     clock.advance(Duration::from_secs(1_000));
-    let nodes = (0..schedule.nodes).map(|_| MemoryNode::with_clock(clock.clone())).collect();
+    let nodes = (0..schedule.nodes)
+        .map(|_| MemoryNode::with_clock(clock.clone()))
+        .collect();
     let (clients, seed, trouble) = (schedule.clients, schedule.seed, schedule.trouble);
-    let world = Arc::new(World { schedule, clock, nodes, watch: Mutex::default() });
+    let world = Arc::new(World {
+        schedule,
+        clock,
+        nodes,
+        watch: Mutex::default(),
+    });
     let mut random = SmallRng::seed_from_u64(!seed);
     if world.schedule.is_fenced && random.random_bool(0.5) {
         // Gives the nodes different counters, some ahead of the clock.
-        world.nodes.iter().for_each(|node| count_to(node, random.random_range(900_000_000..1_100_000_000)));
+        world
+            .nodes
+            .iter()
+            .for_each(|node| count_to(node, random.random_range(900_000_000..1_100_000_000)));
     }
     let began = world.clock.now();
     let mut routes = Vec::new();
@@ -289,12 +343,19 @@ async fn run(schedule: Schedule) -> Arc<World> {
         let Some(next) = world.clock.next_wake() else {
             world.fail("no task waits for the clock, but not all have ended")
         };
-        world.clock.advance(next.saturating_since(world.clock.now()));
+        world
+            .clock
+            .advance(next.saturating_since(world.clock.now()));
         settle().await;
         steps += 1;
         if steps.is_multiple_of(16) && trouble == Trouble::Cuts && random.random_bool(0.1) {
-            let (client, node) = (random.random_range(0..clients), random.random_range(0..world.nodes.len()));
-            world.note(format_args!("the connection of client {client} to node {node} breaks"));
+            let (client, node) = (
+                random.random_range(0..clients),
+                random.random_range(0..world.nodes.len()),
+            );
+            world.note(format_args!(
+                "the connection of client {client} to node {node} breaks"
+            ));
             routes[client][node].cut();
         }
         if steps.is_multiple_of(16)
@@ -333,7 +394,9 @@ fn simulate(trouble: Trouble, count: u64, check: impl Fn(&World)) {
         Err(_) => (0..repetitions(count / 25, count)).collect::<Vec<u64>>(),
     };
     for seed in seeds {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let world = runtime.block_on(run(Schedule::of(seed, trouble)));
         check(&world);
     }
@@ -347,7 +410,9 @@ fn assert_order_of_arrival(world: &World) {
             // A node knows a waiter's place after the first answer and one more request.
             let slack = world.schedule.longest_delay * 3 + Duration::from_millis(1);
             if *other_asked > *asked + slack {
-                world.fail(&format!("client {other} overtook client {client}, who asked at {asked:?}"));
+                world.fail(&format!(
+                    "client {other} overtook client {client}, who asked at {asked:?}"
+                ));
             }
         }
     }
@@ -384,7 +449,9 @@ fn every_surviving_client_gets_the_lock_after_crashes() {
 #[test]
 fn a_seed_reproduces_its_schedule() {
     let log = |seed| {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let world = runtime.block_on(run(Schedule::of(seed, Trouble::Cuts)));
         world.watch.lock().unwrap().log.clone()
     };

@@ -1,5 +1,5 @@
-//! A free lock has a winner among callers that try it at the same moment, and a try at a held lock still
-//! fails at once.
+//! A free lock has a winner among callers that try it at the same moment, and a try at a held lock
+//! still fails at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,8 @@ fn held(guard: impl Send + 'static) -> Held {
     Box::new(guard)
 }
 
-/// Three clients of the same `nodes`, of which `down` refuse connections. Requests arrive in a random order.
+/// Three clients of the same `nodes`, of which `down` refuse connections. Requests arrive in a
+/// random order.
 fn clients(nodes: usize, down: usize) -> Vec<Redsync> {
     let nodes: Vec<_> = (0..nodes).map(|_| Scripted::new()).collect();
     for node in &nodes {
@@ -36,11 +37,14 @@ fn clients(nodes: usize, down: usize) -> Vec<Redsync> {
             }
         });
     }
-    nodes[..down].iter().for_each(|node| node.refuses_connection(Kind::ALL));
+    nodes[..down]
+        .iter()
+        .for_each(|node| node.refuses_connection(Kind::ALL));
     (0..3).map(|_| over_nodes(nodes.clone())).collect()
 }
 
-/// Lets all `clients` try at once, `rounds` times. `try_it` gets a client, its number and a free name.
+/// Lets all `clients` try at once, `rounds` times. `try_it` gets a client, its number and a free
+/// name.
 async fn assert_one_winner<F>(
     clients: &[Redsync],
     rounds: usize,
@@ -71,7 +75,13 @@ const EXPIRY: Duration = Duration::from_secs(60);
 const DEPLOYMENTS: [(usize, usize); 5] = [(1, 0), (3, 0), (5, 0), (3, 1), (5, 1)];
 
 async fn try_mutex(client: Redsync, _: usize, name: String) -> Option<Held> {
-    client.mutex(name).expiry(EXPIRY).try_lock().await.unwrap().map(held)
+    client
+        .mutex(name)
+        .expiry(EXPIRY)
+        .try_lock()
+        .await
+        .unwrap()
+        .map(held)
 }
 
 async fn try_set(client: Redsync, _: usize, name: String) -> Option<Held> {
@@ -102,7 +112,14 @@ async fn a_free_set_has_one_winner() {
 async fn a_free_lock_or_set_on_servers_has_one_winner() {
     let servers = servers(3);
     // Each client asks another server first.
-    let urls = |first| servers.iter().cycle().skip(first).take(3).map(RedisServer::url);
+    let urls = |first| {
+        servers
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(3)
+            .map(RedisServer::url)
+    };
     let clients: Vec<_> = (0..3).map(|first| over(urls(first))).collect();
     assert_one_winner(&clients, 100, try_mutex).await;
     assert_one_winner(&clients, 100, try_set).await;
@@ -111,12 +128,24 @@ async fn a_free_lock_or_set_on_servers_has_one_winner() {
 #[tokio::test]
 async fn a_wait_of_one_try_has_one_winner() {
     assert_one_winner(&clients(3, 1), 100, async |client, _, name| {
-        client.mutex(name).expiry(EXPIRY).wait(Wait::tries(1)).lock().await.ok().map(held)
+        client
+            .mutex(name)
+            .expiry(EXPIRY)
+            .wait(Wait::tries(1))
+            .lock()
+            .await
+            .ok()
+            .map(held)
     })
     .await;
     assert_one_winner(&clients(3, 0), 100, async |client, _, name| {
         let set = client.lock_all([format!("{name}:a"), format!("{name}:b")]);
-        set.expiry(EXPIRY).wait(Wait::tries(1)).lock().await.ok().map(held)
+        set.expiry(EXPIRY)
+            .wait(Wait::tries(1))
+            .lock()
+            .await
+            .ok()
+            .map(held)
     })
     .await;
 }
@@ -126,7 +155,11 @@ async fn a_reader_or_a_writer_wins_a_free_lock() {
     for (nodes, down) in DEPLOYMENTS {
         assert_one_winner(&clients(nodes, down), 100, async |client, number, name| {
             let mutex = client.mutex(name).expiry(EXPIRY);
-            if number == 2 { mutex.shared() } else { mutex }.try_lock().await.unwrap().map(held)
+            if number == 2 { mutex.shared() } else { mutex }
+                .try_lock()
+                .await
+                .unwrap()
+                .map(held)
         })
         .await;
     }
@@ -152,11 +185,20 @@ async fn free_permits_have_a_winner() {
 
 #[tokio::test]
 async fn a_try_at_a_held_lock_asks_each_node_once() {
-    for (is_other_library, is_node_down) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (is_other_library, is_node_down) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
         let nodes = [Scripted::new(), Scripted::new(), Scripted::new()];
-        let two: Vec<Arc<dyn Node>> = nodes[..2].iter().map(|node| Arc::clone(&node.direct)).collect();
+        let two: Vec<Arc<dyn Node>> = nodes[..2]
+            .iter()
+            .map(|node| Arc::clone(&node.direct))
+            .collect();
         let mutex = over_nodes(two).mutex("b").expiry(EXPIRY);
-        let mutex = if is_other_library { mutex.token_fn(|| "c29tZSB0b2tlbg==".to_owned()) } else { mutex };
+        let mutex = if is_other_library {
+            mutex.token_fn(|| "c29tZSB0b2tlbg==".to_owned())
+        } else {
+            mutex
+        };
         let _holder = mutex.lock().await.unwrap();
         if is_node_down {
             nodes[0].refuses_connection(Kind::ALL);
@@ -167,16 +209,33 @@ async fn a_try_at_a_held_lock_asks_each_node_once() {
 
         assert!(client.mutex("b").try_lock().await.unwrap().is_none());
         assert_eq!(nodes[1].requests(&[Kind::Acquire]).len(), 1);
-        assert!(client.lock_all(["a", "b"]).try_lock().await.unwrap().is_none());
+        assert!(
+            client
+                .lock_all(["a", "b"])
+                .try_lock()
+                .await
+                .unwrap()
+                .is_none()
+        );
         assert_eq!(nodes[1].requests(&[Kind::Acquire]).len(), 3);
     }
 }
 
 #[tokio::test]
 async fn polling_ends_at_an_error_that_no_retry_cures() {
-    let mutex = Redsync::new(MemoryNode::new()).unwrap().mutex("a").token_fn(String::new);
+    let mutex = Redsync::new(MemoryNode::new())
+        .unwrap()
+        .mutex("a")
+        .token_fn(String::new);
     let mutex = mutex.wait(Wait::forever().retry_delay(Duration::from_millis(10)));
-    assert_eq!(timeout(DEADLINE, mutex.lock()).await.unwrap().unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(
+        timeout(DEADLINE, mutex.lock())
+            .await
+            .unwrap()
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Invalid
+    );
 }
 
 #[tokio::test]
@@ -186,7 +245,12 @@ async fn a_wait_that_ends_before_the_answer_speaks_of_a_lock() {
     mutex.lock().await.unwrap().unlock().await.unwrap();
     node.hangs(Kind::LOCK);
 
-    let error = mutex.wait(Duration::from_millis(10)).lock().await.unwrap_err().to_string();
+    let error = mutex
+        .wait(Duration::from_millis(10))
+        .lock()
+        .await
+        .unwrap_err()
+        .to_string();
 
     assert_contains(&error, &["lock \"a\""]);
     assert!(!error.contains("semaphore"), "{error}");

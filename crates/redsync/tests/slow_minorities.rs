@@ -1,5 +1,5 @@
-//! No lock waits for a hung, silent, slow or resetting minority of five nodes. `redsync-bench faulty`
-//! measures what one costs.
+//! No lock waits for a hung, silent, slow or resetting minority of five nodes.
+//! `redsync-bench faulty` measures what one costs.
 
 use std::time::Duration;
 
@@ -15,13 +15,30 @@ const TIME_OUT: Duration = Duration::from_secs(2);
 async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     let servers = servers(5);
     let proxies: Vec<Proxy> = servers.iter().map(Proxy::before).collect();
-    let mutex = over(proxies.iter().map(Proxy::url)).mutex("name").expiry(20 * TIME_OUT);
-    mutex.clone().fail_fast(false).lock().await.unwrap().unlock().await.unwrap();
+    let mutex = over(proxies.iter().map(Proxy::url))
+        .mutex("name")
+        .expiry(20 * TIME_OUT);
+    mutex
+        .clone()
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     let healthy = over(proxies[2..].iter().map(Proxy::url)).mutex("other");
-    servers.iter().zip(&proxies).take(2).for_each(|(server, proxy)| out_of_order(server, proxy));
+    servers
+        .iter()
+        .zip(&proxies)
+        .take(2)
+        .for_each(|(server, proxy)| out_of_order(server, proxy));
 
-    let pair =
-        async |mutex: &Mutex| timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await.0;
+    let pair = async |mutex: &Mutex| {
+        timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() })
+            .await
+            .0
+    };
     let (mut times, mut floors) = (Vec::new(), Vec::new());
     for _ in 0..30 {
         floors.push(pair(&healthy).await);

@@ -30,8 +30,16 @@ struct Hold {
 }
 
 /// Lets `contenders` clients compete for `time`. Returns all their holds.
-async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &mut StdRng) -> Vec<Hold> {
-    let (holds, is_over) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+async fn contend(
+    proxies: &[Proxy],
+    contenders: usize,
+    time: Duration,
+    random: &mut StdRng,
+) -> Vec<Hold> {
+    let (holds, is_over) = (
+        Arc::new(Mutex::new(Vec::new())),
+        Arc::new(AtomicBool::new(false)),
+    );
     let mut clients: Vec<Redsync> = Vec::new();
     for _ in 0..contenders {
         let client = over(proxies.iter().map(Proxy::url));
@@ -42,7 +50,10 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
     for (who, client) in clients.iter().enumerate() {
         let (mutex, holds, is_over) = (
             // A request may take 2 s, so that a stall of the machine fails no release.
-            client.mutex("name").timeout_factor(0.25).owner(format!("contender-{who}")),
+            client
+                .mutex("name")
+                .timeout_factor(0.25)
+                .owner(format!("contender-{who}")),
             Arc::clone(&holds),
             Arc::clone(&is_over),
         );
@@ -54,7 +65,11 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
                 // The work under the lock.
                 tokio::time::sleep(LONGEST_HOLD.mul_f64(random.random_range(0.0..0.8))).await;
                 let (to, valid_until) = (SystemClock.now(), guard.valid_until());
-                holds.lock().unwrap().push(Hold { from, to, valid_until });
+                holds.lock().unwrap().push(Hold {
+                    from,
+                    to,
+                    valid_until,
+                });
                 guard.unlock().await.unwrap();
             }
         }));
@@ -63,7 +78,10 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
     tokio::time::sleep(time).await;
     is_over.store(true, Ordering::Relaxed);
     for task in tasks {
-        timeout(DEADLINE, task).await.expect("every task ends").unwrap();
+        timeout(DEADLINE, task)
+            .await
+            .expect("every task ends")
+            .unwrap();
     }
     for client in clients {
         assert!(client.drain(DEADLINE).await);
@@ -76,7 +94,9 @@ async fn contend(proxies: &[Proxy], contenders: usize, time: Duration, random: &
 #[tokio::test(flavor = "multi_thread")]
 async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_stalls() {
     let seconds = std::env::var("REDSYNC_TEST_SECONDS")
-        .map_or(redsync_testkit::repetitions(4.0, 8.0), |seconds| seconds.parse().unwrap());
+        .map_or(redsync_testkit::repetitions(4.0, 8.0), |seconds| {
+            seconds.parse().unwrap()
+        });
     let (seed, mut random) = seed();
     println!("seed {seed}");
     let servers = servers(3);
@@ -87,7 +107,9 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
         let mut random = StdRng::seed_from_u64(random.random());
         move || {
             while !is_over.load(Ordering::Relaxed) {
-                proxies.iter().for_each(|proxy| proxy.delay(SLOWEST.mul_f64(random.random_range(0.0..1.0))));
+                proxies
+                    .iter()
+                    .for_each(|proxy| proxy.delay(SLOWEST.mul_f64(random.random_range(0.0..1.0))));
                 // How long these delays last.
                 thread::sleep(Duration::from_millis(random.random_range(5..100)));
             }
@@ -98,8 +120,15 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
     for contenders in phases {
         let time = Duration::from_secs_f64(seconds / phases.len() as f64);
         let holds = contend(&proxies, contenders, time, &mut random).await;
-        assert!(holds.len() >= contenders, "{contenders} contenders: {holds:?}; seed {seed}");
-        gaps.extend(holds.windows(2).map(|pair| pair[1].from.saturating_since(pair[0].to)));
+        assert!(
+            holds.len() >= contenders,
+            "{contenders} contenders: {holds:?}; seed {seed}"
+        );
+        gaps.extend(
+            holds
+                .windows(2)
+                .map(|pair| pair[1].from.saturating_since(pair[0].to)),
+        );
         overlaps.extend(
             holds
                 .windows(2)
@@ -110,12 +139,21 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
     is_over.store(true, Ordering::Relaxed);
     changing_delays.join().unwrap();
     proxies.iter().for_each(Proxy::pass);
-    assert!(overlaps.is_empty(), "two tasks held the lock; seed {seed}: {overlaps:?}");
+    assert!(
+        overlaps.is_empty(),
+        "two tasks held the lock; seed {seed}: {overlaps:?}"
+    );
     gaps.sort_unstable();
     // A stall of the machine looks like one of the lock, but it lengthens only one gap.
     let (usual, worst) = (gaps[gaps.len() * 9 / 10], gaps[gaps.len() - 1]);
-    assert!(usual <= LONGEST_GAP, "a tenth of the gaps last {usual:?} or longer; seed {seed}");
+    assert!(
+        usual <= LONGEST_GAP,
+        "a tenth of the gaps last {usual:?} or longer; seed {seed}"
+    );
     // A missed hand-over stalls the lock until the waiter's next heartbeat, after 2.7 s.
-    assert!(worst < Duration::from_millis(1_500), "a stall of {worst:?}; seed {seed}");
+    assert!(
+        worst < Duration::from_millis(1_500),
+        "a stall of {worst:?}; seed {seed}"
+    );
     wait_until_empty(&servers, DEADLINE);
 }

@@ -1,4 +1,5 @@
-//! The SQLite store: several processes on one file, processes killed at any moment, and unusable files.
+//! The SQLite store: several processes on one file, processes killed at any moment, and unusable
+//! files.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,17 +25,24 @@ fn over(path: impl AsRef<Path>) -> Redsync {
 
 /// Opens its own connection to the file, like another process.
 async fn connect(path: &Path) -> Redsync {
-    Redsync::connect([format!("sqlite://{}", path.display())]).await.expect("the file can be made")
+    Redsync::connect([format!("sqlite://{}", path.display())])
+        .await
+        .expect("the file can be made")
 }
 
 /// Returns the number of waiters, read from the file.
 fn waiting(path: &Path) -> i64 {
     let file = Connection::open(path).unwrap();
-    file.query_row("SELECT count(*) FROM redsync_line", [], |row| row.get(0)).unwrap()
+    file.query_row("SELECT count(*) FROM redsync_line", [], |row| row.get(0))
+        .unwrap()
 }
 
 fn wait_until_in_queue(path: &Path, many: i64) {
-    wait_until(&format!("{many} waiters are in the queue"), DEADLINE, || waiting(path) == many);
+    wait_until(
+        &format!("{many} waiters are in the queue"),
+        DEADLINE,
+        || waiting(path) == many,
+    );
 }
 
 /// Starts a waiter for `name` and returns once it is in the queue.
@@ -49,7 +57,9 @@ fn queue_up(redsync: &Redsync, path: &Path) -> JoinHandle<Result<Guard, Error>> 
 
 /// Returns the guard of `waiter`.
 async fn guard_of(waiter: JoinHandle<Result<Guard, Error>>) -> Guard {
-    let locked = timeout(DEADLINE, waiter).await.expect("the waiter gets the lock");
+    let locked = timeout(DEADLINE, waiter)
+        .await
+        .expect("the waiter gets the lock");
     locked.unwrap().unwrap()
 }
 
@@ -74,7 +84,15 @@ async fn two_nodes_on_one_file_are_one_store() {
 
     assert!(theirs.mutex("name").try_lock().await.unwrap().is_none());
     guard.unlock().await.unwrap();
-    theirs.mutex("name").try_lock().await.unwrap().expect("the lock is free").unlock().await.unwrap();
+    theirs
+        .mutex("name")
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lock is free")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -85,7 +103,9 @@ async fn a_file_listed_under_two_names_is_refused() {
     std::os::unix::fs::symlink(directory.path(), &link).unwrap();
     let url = |path: &Path| format!("sqlite://{}", path.display());
 
-    let error = Redsync::connect([url(&path), url(&link.join("locks.db"))]).await.unwrap_err();
+    let error = Redsync::connect([url(&path), url(&link.join("locks.db"))])
+        .await
+        .unwrap_err();
 
     assert!(matches!(error, Error::DuplicateNode { .. }), "{error}");
 }
@@ -94,10 +114,16 @@ async fn a_file_listed_under_two_names_is_refused() {
 async fn waiters_on_one_file_get_the_lock_in_order_of_arrival() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let fleet = [connect(&path).await, connect(&path).await, connect(&path).await];
+    let fleet = [
+        connect(&path).await,
+        connect(&path).await,
+        connect(&path).await,
+    ];
     let holder = fleet[0].mutex("name").lock().await.unwrap();
 
-    let waiters: Vec<_> = (0..9).map(|number| queue_up(&fleet[number % 3], &path)).collect();
+    let waiters: Vec<_> = (0..9)
+        .map(|number| queue_up(&fleet[number % 3], &path))
+        .collect();
     holder.unlock().await.unwrap();
 
     for (number, waiter) in waiters.into_iter().enumerate() {
@@ -123,8 +149,11 @@ async fn the_file_is_empty_after_all_clients_have_released() {
 
     let file = Connection::open(&path).unwrap();
     for table in ["redsync_leases", "redsync_line", "redsync_lengths"] {
-        let rows: i64 =
-            file.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap();
+        let rows: i64 = file
+            .query_row(&format!("SELECT count(*) FROM {table}"), [], |row| {
+                row.get(0)
+            })
+            .unwrap();
         assert_eq!(rows, 0, "{table}");
     }
 }
@@ -136,8 +165,19 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
     let (mut took, mut floors) = (Vec::new(), Vec::new());
     for _ in 0..20 {
-        floors
-            .push(timed(async { ours.mutex("other").lock().await.unwrap().unlock().await.unwrap() }).await.0);
+        floors.push(
+            timed(async {
+                ours.mutex("other")
+                    .lock()
+                    .await
+                    .unwrap()
+                    .unlock()
+                    .await
+                    .unwrap()
+            })
+            .await
+            .0,
+        );
         let holder = ours.mutex("name").lock().await.unwrap();
         let waiter = queue_up(&theirs, &path);
         // Long enough that the waiter polls the file at its longest interval.
@@ -189,7 +229,10 @@ const WAITER: &str = "REDSYNC_TEST_SQLITE_WAITER";
 
 #[test]
 fn a_release_skips_a_waiter_whose_process_was_killed() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     if let Ok(path) = std::env::var(WAITER) {
         let locked = runtime.block_on(over(path).mutex("name").expiry(LONG).lock());
         panic!("the process got the lock before the test killed it: {locked:?}");
@@ -200,7 +243,10 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
         let (ours, theirs) = (connect(&path).await, connect(&path).await);
         let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
         let mut killed = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "sqlite::a_release_skips_a_waiter_whose_process_was_killed"])
+            .args([
+                "--exact",
+                "sqlite::a_release_skips_a_waiter_whose_process_was_killed",
+            ])
             .env(WAITER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -235,7 +281,10 @@ PRAGMA user_version = 1;
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its boot id in format 1")]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux: its boot id in format 1"
+)]
 async fn a_file_of_format_1_is_upgraded_and_keeps_its_leases() {
     let directory = directory();
     let path = directory.path().join("locks.db");
@@ -243,14 +292,31 @@ async fn a_file_of_format_1_is_upgraded_and_keeps_its_leases() {
     file.execute_batch(FORMER_FORMAT).unwrap();
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let now = i64::try_from(SystemClock.now().as_nanos()).unwrap();
-    let lease = ("name", "token@former", now, now + 3_000_000_000, boot.trim());
-    file.execute("INSERT INTO redsync_leases VALUES (?1, ?2, ?3, ?4, ?5)", lease).unwrap();
+    let lease = (
+        "name",
+        "token@former",
+        now,
+        now + 3_000_000_000,
+        boot.trim(),
+    );
+    file.execute(
+        "INSERT INTO redsync_leases VALUES (?1, ?2, ?3, ?4, ?5)",
+        lease,
+    )
+    .unwrap();
 
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
 
-    assert!(ours.mutex("name").try_lock().await.unwrap().is_none(), "the lease is still valid");
+    assert!(
+        ours.mutex("name").try_lock().await.unwrap().is_none(),
+        "the lease is still valid"
+    );
     let inspection = ours.inspect("name").await.unwrap();
-    let holder = inspection.nodes()[0].answer.clone().unwrap().expect("the lock is held");
+    let holder = inspection.nodes()[0]
+        .answer
+        .clone()
+        .unwrap()
+        .expect("the lock is held");
     assert_eq!(holder.owner(), Some("former"));
     // When this lease ends, the waiters get the lock in turn.
     let (first, second) = (queue_up(&ours, &path), queue_up(&theirs, &path));
@@ -259,7 +325,10 @@ async fn a_file_of_format_1_is_upgraded_and_keeps_its_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its boot id in format 1")]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux: its boot id in format 1"
+)]
 async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
     let directory = directory();
     let path = directory.path().join("locks.db");
@@ -271,11 +340,28 @@ async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
 
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let now = i64::try_from(SystemClock.now().as_nanos()).unwrap();
-    grant.execute(("name", "token@former", now, now + 60_000_000_000, boot.trim())).unwrap();
+    grant
+        .execute((
+            "name",
+            "token@former",
+            now,
+            now + 60_000_000_000,
+            boot.trim(),
+        ))
+        .unwrap();
     assert!(ours.mutex("name").try_lock().await.unwrap().is_none());
-    former.execute("DELETE FROM redsync_leases WHERE name = 'name'", []).unwrap();
+    former
+        .execute("DELETE FROM redsync_leases WHERE name = 'name'", [])
+        .unwrap();
 
-    ours.mutex("name").try_lock().await.unwrap().expect("the lock is free").unlock().await.unwrap();
+    ours.mutex("name")
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lock is free")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -285,10 +371,19 @@ async fn a_reboot_voids_all_leases() {
     let _lease = over(&path).mutex("name").lock().await.unwrap().into_lease();
     let file = Connection::open(&path).unwrap();
 
-    file.execute("UPDATE redsync_leases SET boot = 'an earlier one'", []).unwrap();
+    file.execute("UPDATE redsync_leases SET boot = 'an earlier one'", [])
+        .unwrap();
 
     // No process has the file open already: the reboot has ended them all.
-    over(&path).mutex("name").try_lock().await.unwrap().expect("the lease is void").unlock().await.unwrap();
+    over(&path)
+        .mutex("name")
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lease is void")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -299,9 +394,21 @@ async fn a_lease_with_a_future_start_is_void() {
     let file = Connection::open(&path).unwrap();
 
     let day = 86_400_000_000_000_i64;
-    file.execute("UPDATE redsync_leases SET granted = granted + ?1, ends = ends + ?1", [day]).unwrap();
+    file.execute(
+        "UPDATE redsync_leases SET granted = granted + ?1, ends = ends + ?1",
+        [day],
+    )
+    .unwrap();
 
-    over(&path).mutex("name").try_lock().await.unwrap().expect("the lease is void").unlock().await.unwrap();
+    over(&path)
+        .mutex("name")
+        .try_lock()
+        .await
+        .unwrap()
+        .expect("the lease is void")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -310,11 +417,21 @@ async fn opening_the_file_deletes_expired_leases() {
     let path = directory.path().join("locks.db");
     let _lease = over(&path).mutex("old").lock().await.unwrap().into_lease();
     let file = Connection::open(&path).unwrap();
-    file.execute("UPDATE redsync_leases SET ends = granted", []).unwrap();
+    file.execute("UPDATE redsync_leases SET ends = granted", [])
+        .unwrap();
 
-    over(&path).mutex("new").lock().await.unwrap().unlock().await.unwrap();
+    over(&path)
+        .mutex("new")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
-    let left: i64 = file.query_row("SELECT count(*) FROM redsync_leases", [], |row| row.get(0)).unwrap();
+    let left: i64 = file
+        .query_row("SELECT count(*) FROM redsync_leases", [], |row| row.get(0))
+        .unwrap();
     assert_eq!(left, 0);
 }
 
@@ -323,15 +440,31 @@ async fn processes_exclude_one_another_again_after_the_file_was_deleted() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (over(&path), over(&path));
-    ours.mutex("name").lock().await.unwrap().unlock().await.unwrap();
-    theirs.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    ours.mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+    theirs
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     for file in std::fs::read_dir(directory.path()).unwrap() {
         std::fs::remove_file(file.unwrap().path()).unwrap();
     }
 
     let guard = ours.mutex("name").lock().await.unwrap();
-    assert!(theirs.mutex("name").try_lock().await.unwrap().is_none(), "the processes use different files");
+    assert!(
+        theirs.mutex("name").try_lock().await.unwrap().is_none(),
+        "the processes use different files"
+    );
     guard.unlock().await.unwrap();
 }
 
@@ -354,12 +487,16 @@ async fn the_error_names_a_missing_directory() {
 async fn a_file_that_is_no_store_is_refused_and_unchanged() {
     let directory = directory();
     let path = directory.path().join("letter.txt");
-    let text = "Dear reader, this is not a database, but it is long enough to look like one. ".repeat(20);
+    let text =
+        "Dear reader, this is not a database, but it is long enough to look like one. ".repeat(20);
     std::fs::write(&path, &text).unwrap();
 
     let error = failure(&over(&path)).await;
 
-    assert_contains(&error.to_string(), &["letter.txt is some other file, not a lock store"]);
+    assert_contains(
+        &error.to_string(),
+        &["letter.txt is some other file, not a lock store"],
+    );
     assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
 }
 
@@ -375,7 +512,14 @@ async fn a_request_fails_on_time_while_another_process_keeps_the_file_locked() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let redsync = over(&path);
-    redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     let other = Connection::open(&path).unwrap();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
 
@@ -386,7 +530,14 @@ async fn a_request_fails_on_time_while_another_process_keeps_the_file_locked() {
     assert!(took < Duration::from_secs(4), "{took:?}");
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     other.execute_batch("ROLLBACK").unwrap();
-    redsync.mutex("name").lock().await.expect("the lock is free again").unlock().await.unwrap();
+    redsync
+        .mutex("name")
+        .lock()
+        .await
+        .expect("the lock is free again")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 /// Tells the child process to lock and unlock in a loop.
@@ -395,11 +546,17 @@ const WORKER: &str = "REDSYNC_TEST_SQLITE_WORKER";
 #[test]
 fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     if let Ok(path) = std::env::var(WORKER) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let redsync = over(path);
             loop {
-                let mutex = redsync.mutex("shared").expiry(Duration::from_millis(300)).timeout_factor(0.5);
+                let mutex = redsync
+                    .mutex("shared")
+                    .expiry(Duration::from_millis(300))
+                    .timeout_factor(0.5);
                 if let Ok(Some(guard)) = mutex.timeout_factor(0.9).try_lock().await {
                     let _ = guard.unlock().await;
                 }
@@ -410,7 +567,10 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     let path = directory.path().join("locks.db");
     let start = || {
         Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "sqlite::a_process_killed_at_any_moment_leaves_a_usable_store"])
+            .args([
+                "--exact",
+                "sqlite::a_process_killed_at_any_moment_leaves_a_usable_store",
+            ])
             .env(WORKER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -431,10 +591,20 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     }
 
     let file = Connection::open(&path).unwrap();
-    let check: String = file.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    let check: String = file
+        .query_row("PRAGMA integrity_check", [], |row| row.get(0))
+        .unwrap();
     assert_eq!(check, "ok");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let locked = runtime.block_on(over(&path).mutex("shared").wait(Duration::from_secs(10)).lock());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let locked = runtime.block_on(
+        over(&path)
+            .mutex("shared")
+            .wait(Duration::from_secs(10))
+            .lock(),
+    );
     drop(locked.expect("the last holder's lease runs out after 300 ms"));
 }
 
@@ -444,49 +614,82 @@ const NO_DISK: &str = "REDSYNC_TEST_SQLITE_NO_DISK";
 #[test]
 fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     if let Ok(path) = std::env::var(NO_DISK) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         let error = runtime.block_on(failure(&over(path)));
         println!("message: {error}");
         return;
     }
     let directory = directory();
     let path = directory.path().join("locks.db");
-    // A file size limit of zero stands for the full disk. The shell ignores the signal that comes with it.
+    // A file size limit of zero stands for the full disk. The shell ignores the signal that comes
+    // with it.
     let output = Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\""])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "sqlite::the_error_names_a_full_disk_and_the_store_grants_nothing", "--nocapture"])
+        .args([
+            "--exact",
+            "sqlite::the_error_names_a_full_disk_and_the_store_grants_nothing",
+            "--nocapture",
+        ])
         .env(NO_DISK, &path)
         .output()
         .expect("sh runs");
 
     let text = String::from_utf8_lossy(&output.stdout);
-    assert_contains(&text, &["message: no quorum", "is the disk full?", "locks.db"]);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let locked = runtime.block_on(over(&path).mutex("name").timeout_factor(0.25).try_lock()).unwrap();
+    assert_contains(
+        &text,
+        &["message: no quorum", "is the disk full?", "locks.db"],
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let locked = runtime
+        .block_on(over(&path).mutex("name").timeout_factor(0.25).try_lock())
+        .unwrap();
     drop(locked.expect("with room again, the lock is free"));
 }
 
 #[tokio::test]
 async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
-    let (directory, clock) = (tempfile::tempdir().unwrap(), redsync::clock::DrivenClock::new());
+    let (directory, clock) = (
+        tempfile::tempdir().unwrap(),
+        redsync::clock::DrivenClock::new(),
+    );
     let path = directory.path().join("locks.db");
     let node = redsync::node::SqliteNode::with_clock(&path, clock.clone());
-    let redsync = Redsync::builder().nodes(node).clock(clock.clone()).build().unwrap();
+    let redsync = Redsync::builder()
+        .nodes(node)
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     let take = async |name: String| {
-        let mutex = redsync.mutex(name).renew(false).fence_retention(Duration::from_secs(20));
+        let mutex = redsync
+            .mutex(name)
+            .renew(false)
+            .fence_retention(Duration::from_secs(20));
         let _ = mutex.fenced().lock().await.unwrap().into_lease();
     };
     let rows = |table: &str| -> i64 {
         let file = rusqlite::Connection::open(&path).unwrap();
-        file.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+        file.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| {
+            row.get(0)
+        })
+        .unwrap()
     };
     for number in 0..600 {
         take(number.to_string()).await;
     }
     clock.advance(Duration::from_secs(15));
     take("a".into()).await;
-    assert_eq!(rows("redsync_fences"), 601, "counters stay for their retention");
+    assert_eq!(
+        rows("redsync_fences"),
+        601,
+        "counters stay for their retention"
+    );
 
     clock.advance(Duration::from_secs(15));
     take("b".into()).await;

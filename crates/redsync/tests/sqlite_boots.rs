@@ -1,6 +1,8 @@
-//! Which leases of a file stand: beside containers that have a boot id of their own, and after a reboot.
+//! Which leases of a file stand: beside containers that have a boot id of their own, and after a
+//! reboot.
 //!
-//! A child process with another file over `boot_id` stands for such a container (LXC, systemd-nspawn).
+//! A child process with another file over `boot_id` stands for such a container (LXC,
+//! systemd-nspawn).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,7 +23,9 @@ struct Machine {
 
 impl Machine {
     fn new() -> Self {
-        Self { directory: tempfile::tempdir().expect("a temporary directory") }
+        Self {
+            directory: tempfile::tempdir().expect("a temporary directory"),
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -46,12 +50,24 @@ impl Machine {
             .arg("mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"")
             .arg(boot_id)
             .arg(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "sqlite_boots::in_a_container", "--nocapture"])
-            .envs([("REDSYNC_TEST_STORE", self.path().as_os_str()), ("REDSYNC_TEST_NAME", name.as_ref())])
+            .args([
+                "--ignored",
+                "--exact",
+                "sqlite_boots::in_a_container",
+                "--nocapture",
+            ])
+            .envs([
+                ("REDSYNC_TEST_STORE", self.path().as_os_str()),
+                ("REDSYNC_TEST_NAME", name.as_ref()),
+            ])
             .output()
             .expect("unshare(1) runs; install it with: apt-get install util-linux");
         let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{said}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         assert_contains(&said, &[&format!("boot id: {id}")]);
         said.contains("taken: true")
     }
@@ -62,15 +78,20 @@ impl Machine {
         self.file().query_row(count, [], |row| row.get(0)).unwrap()
     }
 
-    /// Changes the file as if the machine had restarted after its last use: `later` is the time between the
-    /// two starts.
+    /// Changes the file as if the machine had restarted after its last use: `later` is the time
+    /// between the two starts.
     fn restart(&self, later: Duration) {
         let file = self.file();
         for table in ["redsync_leases", "redsync_readers", "redsync_line"] {
-            file.execute(&format!("UPDATE {table} SET boot = 'former ' || boot"), []).unwrap();
+            file.execute(&format!("UPDATE {table} SET boot = 'former ' || boot"), [])
+                .unwrap();
         }
         let later = i64::try_from(later.as_micros()).unwrap();
-        file.execute("UPDATE redsync_boots SET id = 'former ' || id, began = began - ?1", [later]).unwrap();
+        file.execute(
+            "UPDATE redsync_boots SET id = 'former ' || id, began = began - ?1",
+            [later],
+        )
+        .unwrap();
     }
 }
 
@@ -80,36 +101,59 @@ fn uptime() -> Duration {
 
 /// Leaves the lease behind, for longer than any test lasts.
 fn takes(path: &Path, name: &str) -> bool {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let redsync = Redsync::new(SqliteNode::new(path)).unwrap();
         let take = async |name: &str| {
-            let taken = redsync.mutex(name).expiry(Duration::from_secs(3_600)).try_lock().await.unwrap();
+            let taken = redsync
+                .mutex(name)
+                .expiry(Duration::from_secs(3_600))
+                .try_lock()
+                .await
+                .unwrap();
             taken.map(redsync::Guard::into_lease).is_some()
         };
         let is_taken = take(name).await;
         if name == STAYS {
-            wait_until("a process outside uses the store", Duration::from_secs(30), || {
-                let outside = "SELECT count(*) FROM redsync_leases WHERE name = 'outside'";
-                let file = Connection::open(path).unwrap();
-                file.query_row(outside, [], |row| row.get::<_, i64>(0)).unwrap() > 0
-            });
+            wait_until(
+                "a process outside uses the store",
+                Duration::from_secs(30),
+                || {
+                    let outside = "SELECT count(*) FROM redsync_leases WHERE name = 'outside'";
+                    let file = Connection::open(path).unwrap();
+                    file.query_row(outside, [], |row| row.get::<_, i64>(0))
+                        .unwrap()
+                        > 0
+                },
+            );
             return is_taken && take("later").await;
         }
         is_taken
     })
 }
 
-/// A process that takes this lock keeps the store open, and takes another one after a process outside has
-/// used the store.
+/// A process that takes this lock keeps the store open, and takes another one after a process
+/// outside has used the store.
 const STAYS: &str = "stays";
 
 #[test]
 #[ignore = "other tests start it in a container"]
 fn in_a_container() {
     let variable = |name| std::env::var(name).expect("another test sets it");
-    println!("boot id: {}", std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap());
-    println!("taken: {}", takes(variable("REDSYNC_TEST_STORE").as_ref(), &variable("REDSYNC_TEST_NAME")));
+    println!(
+        "boot id: {}",
+        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap()
+    );
+    println!(
+        "taken: {}",
+        takes(
+            variable("REDSYNC_TEST_STORE").as_ref(),
+            &variable("REDSYNC_TEST_NAME")
+        )
+    );
 }
 
 #[test]
@@ -135,7 +179,10 @@ fn containers_exclude_each_other_before_anybody_outside_uses_the_store() {
     assert!(machine.takes("unrelated"));
 
     assert!(!machine.takes("job"), "two holders");
-    assert!(!machine.container_takes("first", "unrelated"), "two holders");
+    assert!(
+        !machine.container_takes("first", "unrelated"),
+        "two holders"
+    );
 }
 
 #[test]
@@ -144,7 +191,10 @@ fn a_container_leaves_the_leases_of_the_first_release_alone() {
     let machine = Machine::new();
     assert!(machine.takes("job"));
     // That release lists no ids.
-    machine.file().execute("DROP TABLE redsync_boots", []).unwrap();
+    machine
+        .file()
+        .execute("DROP TABLE redsync_boots", [])
+        .unwrap();
 
     assert!(machine.container_takes("lxc", "unrelated"));
 
@@ -169,10 +219,18 @@ fn leases_of_a_container_get_the_kernels_boot_id_as_soon_as_it_is_known() {
     assert!(machine.container_takes("lxc", "inside"));
     std::thread::scope(|scope| {
         let stays = scope.spawn(|| machine.container_takes("stays", STAYS));
-        wait_until("the container has taken its first lock", Duration::from_secs(30), || {
-            let taken = "SELECT count(*) FROM redsync_leases WHERE name = ?1";
-            machine.file().query_row(taken, [STAYS], |row| row.get::<_, i64>(0)).unwrap() > 0
-        });
+        wait_until(
+            "the container has taken its first lock",
+            Duration::from_secs(30),
+            || {
+                let taken = "SELECT count(*) FROM redsync_leases WHERE name = ?1";
+                machine
+                    .file()
+                    .query_row(taken, [STAYS], |row| row.get::<_, i64>(0))
+                    .unwrap()
+                    > 0
+            },
+        );
         assert!(machine.takes("outside"));
         assert!(stays.join().unwrap());
     });
@@ -182,7 +240,9 @@ fn leases_of_a_container_get_the_kernels_boot_id_as_soon_as_it_is_known() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn a_reboot_voids_the_leases_of_containers() {
-    for takes_next in [Machine::takes, |machine: &Machine, name: &str| machine.container_takes("new", name)] {
+    for takes_next in [Machine::takes, |machine: &Machine, name: &str| {
+        machine.container_takes("new", name)
+    }] {
         let machine = Machine::new();
         assert!(machine.container_takes("old", "job"));
         machine.restart(uptime() + Duration::from_secs(20));
@@ -196,7 +256,10 @@ fn a_reboot_voids_leases_for_containers_too() {
     let machine = Machine::new();
     assert!(machine.takes("job"));
     machine.restart(uptime() + Duration::from_secs(20));
-    assert!(machine.container_takes("new", "job"), "a lease outlived a reboot");
+    assert!(
+        machine.container_takes("new", "job"),
+        "a lease outlived a reboot"
+    );
 }
 
 #[test]
@@ -207,12 +270,23 @@ fn a_process_with_a_shifted_clock_is_refused_and_deletes_nothing() {
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "sqlite_boots::in_a_container", "--nocapture"])
-        .envs([("REDSYNC_TEST_STORE", machine.path().as_os_str()), ("REDSYNC_TEST_NAME", "job".as_ref())])
+        .args([
+            "--ignored",
+            "--exact",
+            "sqlite_boots::in_a_container",
+            "--nocapture",
+        ])
+        .envs([
+            ("REDSYNC_TEST_STORE", machine.path().as_os_str()),
+            ("REDSYNC_TEST_NAME", "job".as_ref()),
+        ])
         .output()
         .expect("unshare(1) runs; install it with: apt-get install util-linux");
     assert!(!output.status.success(), "two holders");
-    assert_contains(&String::from_utf8_lossy(&output.stderr), &["is in a time namespace with another clock"]);
+    assert_contains(
+        &String::from_utf8_lossy(&output.stderr),
+        &["is in a time namespace with another clock"],
+    );
     assert!(!machine.takes("job"), "two holders");
 }
 
@@ -255,7 +329,8 @@ impl Clock for Corrected {
     }
 }
 
-/// A machine without a battery for its clock starts in the past, and learns the time from the network.
+/// A machine without a battery for its clock starts in the past, and learns the time from the
+/// network.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
@@ -276,16 +351,42 @@ async fn run_records_outlive_a_reboot_and_age_meanwhile() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let machine = Machine::new();
     let client = || Redsync::new(SqliteNode::new(machine.path())).unwrap();
-    let jobs = |client: Redsync| [client.once("job", 24 * HOUR), client.once_at("job", "TZ=UTC 0 0 29 2 *")];
+    let jobs = |client: Redsync| {
+        [
+            client.once("job", 24 * HOUR),
+            client.once_at("job", "TZ=UTC 0 0 29 2 *"),
+        ]
+    };
     for job in jobs(client()) {
-        job.at_most_once().run(async { Ok::<_, ()>(()) }).await.unwrap().unwrap().unwrap();
+        job.at_most_once()
+            .run(async { Ok::<_, ()>(()) })
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
     }
-    let _ = client().mutex("lock").expiry(9 * HOUR).lock().await.unwrap().into_lease();
+    let _ = client()
+        .mutex("lock")
+        .expiry(9 * HOUR)
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
 
-    for (later, is_done) in [(HOUR, [true, true]), (HOUR, [true, true]), (23 * HOUR, [false, true])] {
+    for (later, is_done) in [
+        (HOUR, [true, true]),
+        (HOUR, [true, true]),
+        (23 * HOUR, [false, true]),
+    ] {
         machine.restart(later);
         let [daily, rare] = jobs(client());
-        assert_eq!([daily.is_done().await.unwrap(), rare.is_done().await.unwrap()], is_done);
+        assert_eq!(
+            [
+                daily.is_done().await.unwrap(),
+                rare.is_done().await.unwrap()
+            ],
+            is_done
+        );
         assert!(client().inspect("lock").await.unwrap().holder().is_none());
     }
 }
@@ -294,12 +395,21 @@ async fn run_records_outlive_a_reboot_and_age_meanwhile() {
 async fn the_outcome_of_a_job_outlives_a_reboot() {
     let machine = Machine::new();
     let client = || Redsync::new(SqliteNode::new(machine.path())).unwrap();
-    let job = client().once_at("job", "TZ=UTC 0 0 29 2 */7").at_most_once();
-    job.run(async { Err::<(), _>("it fails") }).await.unwrap().unwrap().unwrap_err();
+    let job = client()
+        .once_at("job", "TZ=UTC 0 0 29 2 */7")
+        .at_most_once();
+    job.run(async { Err::<(), _>("it fails") })
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap_err();
     drop(job);
 
     machine.restart(Duration::from_secs(3_600));
 
     let job = client().job("job").await.unwrap().unwrap();
-    assert_eq!(job.last_failure.unwrap().reason.unwrap(), "it returned an error");
+    assert_eq!(
+        job.last_failure.unwrap().reason.unwrap(),
+        "it returned an error"
+    );
 }

@@ -23,12 +23,24 @@ fn over(node: SqliteNode) -> Redsync {
 }
 
 async fn use_once(node: SqliteNode) {
-    over(node).mutex("name").lock().await.expect("the lock is free").unlock().await.unwrap();
+    over(node)
+        .mutex("name")
+        .lock()
+        .await
+        .expect("the lock is free")
+        .unlock()
+        .await
+        .unwrap();
 }
 
 async fn refusal(path: impl AsRef<Path>) -> String {
     let redsync = over(SqliteNode::new(path));
-    redsync.mutex("name").try_lock().await.expect_err("the store cannot be used").to_string()
+    redsync
+        .mutex("name")
+        .try_lock()
+        .await
+        .expect_err("the store cannot be used")
+        .to_string()
 }
 
 /// The database, its log and its shared memory.
@@ -59,7 +71,12 @@ async fn opening_a_store_removes_read_access_for_others_unless_they_may_write() 
     let directory = directory();
     let path = directory.path().join("locks.db");
     use_once(SqliteNode::new(&path)).await;
-    for (former, present) in [(0o644, 0o600), (0o640, 0o600), (0o660, 0o660), (0o666, 0o666)] {
+    for (former, present) in [
+        (0o644, 0o600),
+        (0o640, 0o600),
+        (0o660, 0o660),
+        (0o666, 0o666),
+    ] {
         set_modes(&path, former);
         use_once(SqliteNode::new(&path)).await;
         assert_eq!(modes(&path), [present; 3], "{former:o}");
@@ -68,7 +85,11 @@ async fn opening_a_store_removes_read_access_for_others_unless_they_may_write() 
 
 #[tokio::test]
 async fn a_shared_store_sets_the_mode_of_all_its_files() {
-    for (sharing, mode) in [(Sharing::Owner, 0o600), (Sharing::Group, 0o660), (Sharing::All, 0o666)] {
+    for (sharing, mode) in [
+        (Sharing::Owner, 0o600),
+        (Sharing::Group, 0o660),
+        (Sharing::All, 0o666),
+    ] {
         let directory = directory();
         let path = directory.path().join("locks.db");
         use_once(SqliteNode::new(&path).shared_with(sharing)).await;
@@ -85,8 +106,17 @@ async fn a_shared_store_sets_the_mode_of_all_its_files() {
 async fn a_url_sets_the_mode_of_a_store() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let redsync = Redsync::connect([format!("sqlite://{}?mode=0660", path.display())]).await.unwrap();
-    redsync.mutex("name").lock().await.unwrap().unlock().await.unwrap();
+    let redsync = Redsync::connect([format!("sqlite://{}?mode=0660", path.display())])
+        .await
+        .unwrap();
+    redsync
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     assert_eq!(modes(&path), [0o660; 3]);
 }
 
@@ -94,11 +124,17 @@ async fn a_url_sets_the_mode_of_a_store() {
 async fn a_name_with_an_encoded_blank_keeps_its_store() {
     let directory = directory();
     let path = directory.path().join("my%20locks.db");
-    let held = over(SqliteNode::new(&path)).mutex("name").lock().await.unwrap();
+    let held = over(SqliteNode::new(&path))
+        .mutex("name")
+        .lock()
+        .await
+        .unwrap();
     // Another program's file, which is no reason to change the store.
     fs::write(directory.path().join("my locks.db"), "").unwrap();
 
-    let by_url = Redsync::connect([format!("sqlite://{}", path.display())]).await.unwrap();
+    let by_url = Redsync::connect([format!("sqlite://{}", path.display())])
+        .await
+        .unwrap();
 
     assert!(by_url.mutex("name").try_lock().await.unwrap().is_none());
     held.unlock().await.unwrap();
@@ -106,15 +142,23 @@ async fn a_name_with_an_encoded_blank_keeps_its_store() {
 
 #[tokio::test]
 async fn a_store_is_not_created_beside_one_that_is_only_encoded_otherwise() {
-    for (first, second) in [("my%20locks.db", "my locks.db"), ("my locks.db", "my%20locks.db")] {
+    for (first, second) in [
+        ("my%20locks.db", "my locks.db"),
+        ("my locks.db", "my%20locks.db"),
+    ] {
         let directory = directory();
         let [first, second] = [first, second].map(|name| directory.path().join(name));
         use_once(SqliteNode::new(&first)).await;
 
-        let error = Redsync::connect([format!("sqlite://{}", second.display())]).await.unwrap_err();
+        let error = Redsync::connect([format!("sqlite://{}", second.display())])
+            .await
+            .unwrap_err();
 
         let name = first.file_name().unwrap().to_str().unwrap();
-        assert_contains(&error.to_string(), &[&format!("\"{name}\" exists already"), "write the same name"]);
+        assert_contains(
+            &error.to_string(),
+            &[&format!("\"{name}\" exists already"), "write the same name"],
+        );
         assert!(!second.exists());
     }
 }
@@ -139,9 +183,17 @@ async fn a_store_refuses_symbolic_links() {
 
             assert_contains(
                 &message,
-                &["cannot be opened: it is a symbolic link", &link.display().to_string()],
+                &[
+                    "cannot be opened: it is a symbolic link",
+                    &link.display().to_string(),
+                ],
             );
-            assert_eq!(fs::read_to_string(&elsewhere).ok().as_deref(), target, "{}", link.display());
+            assert_eq!(
+                fs::read_to_string(&elsewhere).ok().as_deref(),
+                target,
+                "{}",
+                link.display()
+            );
         }
     }
 }
@@ -160,15 +212,37 @@ async fn a_store_refuses_files_with_hard_links() {
 
         let message = refusal(&path).await;
 
-        assert_contains(&message, &["several names (hard links)", &link.display().to_string()]);
-        assert_contains(&message, &["`find /", &format!(" -xdev -samefile {}` lists them", link.display())]);
+        assert_contains(
+            &message,
+            &["several names (hard links)", &link.display().to_string()],
+        );
+        assert_contains(
+            &message,
+            &[
+                "`find /",
+                &format!(" -xdev -samefile {}` lists them", link.display()),
+            ],
+        );
         let find = message.split('`').nth(1).unwrap();
         // Searches the test's directory instead of the whole file system.
-        let find = find.replacen(find.split(' ').nth(1).unwrap(), &directory.path().display().to_string(), 1);
-        let found = std::process::Command::new("sh").args(["-c", &find]).output().unwrap();
-        assert_contains(&String::from_utf8_lossy(&found.stdout), &[&elsewhere.display().to_string()]);
+        let find = find.replacen(
+            find.split(' ').nth(1).unwrap(),
+            &directory.path().display().to_string(),
+            1,
+        );
+        let found = std::process::Command::new("sh")
+            .args(["-c", &find])
+            .output()
+            .unwrap();
+        assert_contains(
+            &String::from_utf8_lossy(&found.stdout),
+            &[&elsewhere.display().to_string()],
+        );
         assert_eq!(fs::read_to_string(&elsewhere).unwrap(), "");
-        assert_eq!(fs::metadata(&elsewhere).unwrap().mode() & 0o777, 0o644 & !umask());
+        assert_eq!(
+            fs::metadata(&elsewhere).unwrap().mode() & 0o777,
+            0o644 & !umask()
+        );
     }
 }
 
@@ -183,7 +257,13 @@ fn umask() -> u32 {
 async fn a_store_refuses_other_kinds_of_files_at_once() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+    assert!(
+        Command::new("mkfifo")
+            .arg(&path)
+            .status()
+            .unwrap()
+            .success()
+    );
     assert_contains(&refusal(&path).await, &["it is no regular file"]);
 }
 
@@ -193,12 +273,20 @@ async fn a_store_reserves_space_before_it_grants() {
     let path = directory.path().join("locks.db");
     let redsync = over(SqliteNode::new(&path));
     redsync.inspect("name").await.unwrap();
-    assert!(fs::metadata(&files(&path)[1]).unwrap().len() < 100_000, "inspect must not reserve space");
+    assert!(
+        fs::metadata(&files(&path)[1]).unwrap().len() < 100_000,
+        "inspect must not reserve space"
+    );
 
     let guard = redsync.mutex("name").lock().await.unwrap();
 
     let log = fs::metadata(&files(&path)[1]).unwrap();
-    assert!(log.len() > 1_000_000 && log.blocks() * 512 > 1_000_000, "{} {}", log.len(), log.blocks());
+    assert!(
+        log.len() > 1_000_000 && log.blocks() * 512 > 1_000_000,
+        "{} {}",
+        log.len(),
+        log.blocks()
+    );
     let free: i64 = Connection::open(&path)
         .unwrap()
         .pragma_query_value(None, "freelist_count", |row| row.get(0))
@@ -214,7 +302,10 @@ const SMALL_DISK: &str = "REDSYNC_TEST_SMALL_DISK";
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn renewals_succeed_on_a_full_disk() {
     if let Ok(disk) = std::env::var(SMALL_DISK) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(renew_on_a_full_disk(Path::new(&disk)));
         println!("renewed");
         return;
@@ -225,14 +316,22 @@ fn renewals_succeed_on_a_full_disk() {
         .args(["--mount", "sh", "-c"])
         .arg("mount -t tmpfs -o size=3m disk \"$DISK\" || exit 99; DISK= exec \"$0\" \"$@\"")
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "sqlite_files::renewals_succeed_on_a_full_disk", "--nocapture"])
+        .args([
+            "--exact",
+            "sqlite_files::renewals_succeed_on_a_full_disk",
+            "--nocapture",
+        ])
         .env("DISK", disk.path())
         .env(SMALL_DISK, disk.path())
         .output();
     match output {
         Ok(output) if output.status.code() != Some(99) && rustix::process::geteuid().is_root() => {
             let text = String::from_utf8_lossy(&output.stdout);
-            assert!(text.contains("renewed"), "{text}{}", String::from_utf8_lossy(&output.stderr));
+            assert!(
+                text.contains("renewed"),
+                "{text}{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
         _ => eprintln!("not tested: needs root, unshare(1) and the right to mount a tmpfs"),
     }
@@ -242,19 +341,27 @@ async fn renew_on_a_full_disk(disk: &Path) {
     let path = disk.join("locks.db");
     let node = SqliteNode::new(&path);
     let claim = claim("name");
-    assert!(matches!(node.acquire(&claim).await.unwrap(), Acquired::Granted(_)));
+    assert!(matches!(
+        node.acquire(&claim).await.unwrap(),
+        Acquired::Granted(_)
+    ));
     fill(disk);
     let size = fs::metadata(&files(&path)[1]).unwrap().len();
     // Each renewal appends a page to the log. Together they exceed its size.
     for renewal in 0..2_000 {
         let extended = node.extend(&claim, IfFree::Leave).await;
-        assert!(matches!(extended, Ok(Extended::Extended(_))), "renewal {renewal}: {extended:?}");
+        assert!(
+            matches!(extended, Ok(Extended::Extended(_))),
+            "renewal {renewal}: {extended:?}"
+        );
     }
     assert_eq!(fs::metadata(&files(&path)[1]).unwrap().len(), size);
-    // An open read transaction prevents the log from restarting, so the log reaches its end. Renewals fail
-    // until the reader has finished.
+    // An open read transaction prevents the log from restarting, so the log reaches its end.
+    // Renewals fail until the reader has finished.
     let reader = Connection::open(&path).unwrap();
-    reader.execute_batch("BEGIN; SELECT count(*) FROM redsync_leases").unwrap();
+    reader
+        .execute_batch("BEGIN; SELECT count(*) FROM redsync_leases")
+        .unwrap();
     let mut renewals = 0;
     while node.extend(&claim, IfFree::Leave).await.is_ok() {
         renewals += 1;
@@ -262,19 +369,32 @@ async fn renew_on_a_full_disk(disk: &Path) {
     }
     reader.execute_batch("COMMIT").unwrap();
     let extended = node.extend(&claim, IfFree::Leave).await;
-    assert!(matches!(extended, Ok(Extended::Extended(_))), "{extended:?}");
+    assert!(
+        matches!(extended, Ok(Extended::Extended(_))),
+        "{extended:?}"
+    );
     // Other processes see the lock as taken.
     let other = SqliteNode::new(&path);
-    assert!(matches!(other.acquire(&self::claim("name")).await.unwrap(), Acquired::Taken(_)));
+    assert!(matches!(
+        other.acquire(&self::claim("name")).await.unwrap(),
+        Acquired::Taken(_)
+    ));
     // A new store cannot reserve space on the full disk and refuses to grant.
-    let error = SqliteNode::new(disk.join("another.db")).acquire(&claim).await.unwrap_err();
+    let error = SqliteNode::new(disk.join("another.db"))
+        .acquire(&claim)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("full"), "{error}");
 }
 
 fn claim(name: &str) -> Claim {
     let owner = redsync::node::this_process();
     let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
-    Claim::new(LockName::new(name).unwrap(), redsync::node::random_token(&owner), expiry)
+    Claim::new(
+        LockName::new(name).unwrap(),
+        redsync::node::random_token(&owner),
+        expiry,
+    )
 }
 
 fn fill(disk: &Path) {
@@ -282,5 +402,8 @@ fn fill(disk: &Path) {
     for size in [65_536, 4_096, 1] {
         while file.write_all(&vec![b'x'; size]).is_ok() {}
     }
-    assert!(fs::write(disk.join("more"), [b'x'; 4_096]).is_err(), "the disk is full");
+    assert!(
+        fs::write(disk.join("more"), [b'x'; 4_096]).is_err(),
+        "the disk is full"
+    );
 }

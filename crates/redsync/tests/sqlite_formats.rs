@@ -17,19 +17,31 @@ async fn file() -> (TempDir, PathBuf, Connection) {
     (directory, path, file)
 }
 
-/// Opens the file as a new process does. Leaves the lease behind. Returns false if the lock is taken.
+/// Opens the file as a new process does. Leaves the lease behind. Returns false if the lock is
+/// taken.
 async fn takes(path: &Path, name: &str) -> Result<bool, Error> {
     let redsync = Redsync::new(SqliteNode::new(path))?;
     // The one request may have to make the file and to reserve its space.
-    Ok(redsync.mutex(name).timeout_factor(0.25).try_lock().await?.map(redsync::Guard::into_lease).is_some())
+    Ok(redsync
+        .mutex(name)
+        .timeout_factor(0.25)
+        .try_lock()
+        .await?
+        .map(redsync::Guard::into_lease)
+        .is_some())
 }
 
 /// The first release refuses each other number.
 #[tokio::test]
 async fn a_new_file_has_format_4_for_ever() {
     let (_directory, _, file) = file().await;
-    let format: i64 = file.pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
-    assert_eq!(format, 4, "see schema.rs: add tables and columns without another number");
+    let format: i64 = file
+        .pragma_query_value(None, "user_version", |row| row.get(0))
+        .unwrap();
+    assert_eq!(
+        format, 4,
+        "see schema.rs: add tables and columns without another number"
+    );
 }
 
 /// These are the columns that the first release writes.
@@ -53,13 +65,24 @@ async fn the_first_release_can_write_to_a_new_file() {
             "name, token, ticket, round, expiry, deadline, boot, client, namespace, pid, begun, proposal, retention",
             "'a', 'u', 1, 1, 1, 1 << 62, ?1, 'client', NULL, 1, NULL, NULL, NULL",
         ),
-        ("redsync_fences", "name, fence, kept_until", "'a', 7, 1 << 62"),
+        (
+            "redsync_fences",
+            "name, fence, kept_until",
+            "'a', 7, 1 << 62",
+        ),
         ("redsync_meta", "key, value", "'room', ''"),
     ] {
         let values = values.replace("?1", &format!("({boot} LIMIT 1)"));
-        file.execute(&format!("INSERT OR REPLACE INTO {table} ({columns}) VALUES ({values})"), []).unwrap();
+        file.execute(
+            &format!("INSERT OR REPLACE INTO {table} ({columns}) VALUES ({values})"),
+            [],
+        )
+        .unwrap();
     }
-    assert!(!takes(&path, "a").await.unwrap(), "the lease of the first release counts");
+    assert!(
+        !takes(&path, "a").await.unwrap(),
+        "the lease of the first release counts"
+    );
 }
 
 #[tokio::test]
@@ -75,10 +98,15 @@ async fn a_file_with_additions_of_later_versions_is_used_like_any_other() {
         ))
         .unwrap();
 
-        assert!(!takes(&path, "held").await.unwrap(), "the lease still counts");
+        assert!(
+            !takes(&path, "held").await.unwrap(),
+            "the lease still counts"
+        );
         assert!(takes(&path, "free").await.unwrap());
 
-        let kept: i64 = file.pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
+        let kept: i64 = file
+            .pragma_query_value(None, "user_version", |row| row.get(0))
+            .unwrap();
         assert_eq!(kept, format);
     }
 }
@@ -88,9 +116,18 @@ async fn a_file_that_needs_a_later_version_is_refused() {
     let needs = |change: &'static str| async move {
         let (_directory, path, file) = file().await;
         file.execute_batch(change).unwrap();
-        takes(&path, "free").await.expect_err("the file cannot be read").to_string()
+        takes(&path, "free")
+            .await
+            .expect_err("the file cannot be read")
+            .to_string()
     };
-    for change in ["PRAGMA user_version = 7", "INSERT INTO redsync_meta VALUES ('readable_from', '7')"] {
-        assert_contains(&needs(change).await, &["made by a newer redsync (format 7); this one knows 4"]);
+    for change in [
+        "PRAGMA user_version = 7",
+        "INSERT INTO redsync_meta VALUES ('readable_from', '7')",
+    ] {
+        assert_contains(
+            &needs(change).await,
+            &["made by a newer redsync (format 7); this one knows 4"],
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Stalled runtimes, busy workers, and futures polled outside any runtime. Guards are still renewed and
-//! released, and losses are reported.
+//! Stalled runtimes, busy workers, and futures polled outside any runtime. Guards are still renewed
+//! and released, and losses are reported.
 
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -26,7 +26,11 @@ fn current_thread() -> Runtime {
 }
 
 fn multi_thread(workers: usize) -> Runtime {
-    Builder::new_multi_thread().worker_threads(workers).enable_all().build().unwrap()
+    Builder::new_multi_thread()
+        .worker_threads(workers)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 /// A client of a memory node, which needs no runtime.
@@ -34,8 +38,8 @@ fn in_memory() -> Redsync {
     Redsync::new(MemoryNode::new()).unwrap()
 }
 
-/// Drives `future` on this thread without a runtime, for `deadline` at most. Returns the number of polls and
-/// the output.
+/// Drives `future` on this thread without a runtime, for `deadline` at most. Returns the number of
+/// polls and the output.
 fn block_without_runtime<T>(future: impl Future<Output = T>, deadline: Duration) -> (usize, T) {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -54,17 +58,27 @@ fn block_without_runtime<T>(future: impl Future<Output = T>, deadline: Duration)
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return (polls, output);
         }
-        let left = deadline.checked_sub(begun.elapsed()).expect("the future completes in time");
+        let left = deadline
+            .checked_sub(begun.elapsed())
+            .expect("the future completes in time");
         thread::park_timeout(left);
     }
 }
 
-/// Takes a lock in a runtime and unlocks it outside any runtime. Returns the runtime and the result of
-/// `unlock`.
+/// Takes a lock in a runtime and unlocks it outside any runtime. Returns the runtime and the result
+/// of `unlock`.
 fn unlock_without_runtime(expiry: Duration, server: &RedisServer) -> (Runtime, Result<(), Error>) {
     let runtime = multi_thread(1);
     let redsync = runtime.block_on(connect_to(server));
-    let guard = runtime.block_on(redsync.mutex("name").expiry(expiry).timeout_factor(0.9).lock()).unwrap();
+    let guard = runtime
+        .block_on(
+            redsync
+                .mutex("name")
+                .expiry(expiry)
+                .timeout_factor(0.9)
+                .lock(),
+        )
+        .unwrap();
     let (_, unlocked) = block_without_runtime(guard.unlock(), DEADLINE);
     (runtime, unlocked)
 }
@@ -75,7 +89,10 @@ fn unlocking_outside_any_runtime_returns_an_error() {
 
     let (_runtime, unlocked) = unlock_without_runtime(MINUTE, &server);
 
-    assert!(matches!(unlocked, Err(Error::Runtime { .. })), "{unlocked:?}");
+    assert!(
+        matches!(unlocked, Err(Error::Runtime { .. })),
+        "{unlocked:?}"
+    );
 }
 
 #[test]
@@ -120,11 +137,18 @@ fn a_task_that_blocks_its_worker_does_not_stop_renewal_of_other_guards() {
     let server = RedisServer::start();
     let runtime = multi_thread(4);
     let redsync = runtime.block_on(connect_to(&server));
-    let other = runtime.block_on(redsync.mutex("first").expiry(RENEWED).lock()).unwrap();
+    let other = runtime
+        .block_on(redsync.mutex("first").expiry(RENEWED).lock())
+        .unwrap();
 
     let busy = runtime.spawn(async move {
         // This guard's renewal is due first, so the renewal task must recalculate its timer.
-        let _own = redsync.mutex("second").expiry(RENEWED / 2).lock().await.unwrap();
+        let _own = redsync
+            .mutex("second")
+            .expiry(RENEWED / 2)
+            .lock()
+            .await
+            .unwrap();
         // Blocks the worker, like a handler that computes.
         await_renewals(&other);
     });
@@ -132,8 +156,8 @@ fn a_task_that_blocks_its_worker_does_not_stop_renewal_of_other_guards() {
     runtime.block_on(busy).unwrap();
 }
 
-/// Fails unless the guards of a healthy runtime are renewed while the runtime of the renewal task is stalled.
-/// The healthy runtime runs `watch` for each guard.
+/// Fails unless the guards of a healthy runtime are renewed while the runtime of the renewal task
+/// is stalled. The healthy runtime runs `watch` for each guard.
 fn assert_renewal_is_taken_over<F>(watch: fn(Arc<Guard>) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -147,7 +171,8 @@ where
         guard
     });
     let lock = |number: usize| redsync.mutex(number.to_string()).expiry(RENEWED);
-    let guards = [0, 1, 2, 3, 4].map(|number| Arc::new(healthy.block_on(lock(number).lock()).unwrap()));
+    let guards =
+        [0, 1, 2, 3, 4].map(|number| Arc::new(healthy.block_on(lock(number).lock()).unwrap()));
 
     for guard in &guards {
         healthy.spawn(watch(Arc::clone(guard)));
@@ -187,8 +212,8 @@ fn run_blocking_takes_over_renewal_from_a_stalled_runtime_although_its_future_is
     };
     let mutex = redsync.mutex("name").expiry(RENEWED);
 
-    // A memory node grants the lock at the first poll, so the time-out drops the future after the work has
-    // started.
+    // A memory node grants the lock at the first poll, so the time-out drops the future after the
+    // work has started.
     healthy.block_on(async { timeout(MILLIS, mutex.run_blocking(work)).await.unwrap_err() });
 
     assert_eq!(told.recv_timeout(DEADLINE), Ok(true));
@@ -207,7 +232,9 @@ fn a_guard_is_renewed_although_the_runtime_of_earlier_guards_stands_still() {
         }
     });
 
-    let guard = healthy.block_on(redsync.mutex("name").expiry(RENEWED).lock()).unwrap();
+    let guard = healthy
+        .block_on(redsync.mutex("name").expiry(RENEWED).lock())
+        .unwrap();
 
     await_renewals(&guard);
 }
@@ -217,9 +244,14 @@ fn a_stalled_runtime_loses_its_lock_on_redis_and_does_not_harm_the_next_holder()
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let (stalled, healthy) = (current_thread(), multi_thread(1));
-        let (first, second) = (stalled.block_on(connect(&servers)), healthy.block_on(connect(&servers)));
+        let (first, second) = (
+            stalled.block_on(connect(&servers)),
+            healthy.block_on(connect(&servers)),
+        );
         // From here on, no thread drives the first runtime.
-        let old = stalled.block_on(first.mutex("name").expiry(SECOND).fenced().lock()).unwrap();
+        let old = stalled
+            .block_on(first.mutex("name").expiry(SECOND).fenced().lock())
+            .unwrap();
 
         let next = second.mutex("name").expiry(MINUTE).wait(DEADLINE).fenced();
         let next = healthy.block_on(next.lock()).unwrap();
@@ -233,8 +265,12 @@ fn a_stalled_runtime_loses_its_lock_on_redis_and_does_not_harm_the_next_holder()
             drop(old);
             assert!(first.drain(DEADLINE).await);
         });
-        let has_lease = |server: &&RedisServer| server.get("name").as_deref() == Some(next.token().as_str());
-        assert!(servers.iter().filter(has_lease).count() > nodes / 2, "{nodes} nodes");
+        let has_lease =
+            |server: &&RedisServer| server.get("name").as_deref() == Some(next.token().as_str());
+        assert!(
+            servers.iter().filter(has_lease).count() > nodes / 2,
+            "{nodes} nodes"
+        );
     }
 }
 
@@ -245,7 +281,13 @@ fn another_runtime_renews_and_releases_a_lock_on_redis_while_the_first_is_stalle
         let servers = servers(nodes);
         let (stalled, healthy) = (current_thread(), multi_thread(2));
         let guard = stalled.block_on(async {
-            let guard = connect(&servers).await.mutex("name").expiry(4 * SECOND).lock().await.unwrap();
+            let guard = connect(&servers)
+                .await
+                .mutex("name")
+                .expiry(4 * SECOND)
+                .lock()
+                .await
+                .unwrap();
             // Long enough for the renewal task to start in this runtime.
             sleep(20 * MILLIS).await;
             guard
@@ -255,15 +297,28 @@ fn another_runtime_renews_and_releases_a_lock_on_redis_while_the_first_is_stalle
 
         await_renewals(&guard);
         let is_renewed = |server: &&RedisServer| server.pttl("name") > 2_000;
-        assert!(servers.iter().filter(is_renewed).count() > nodes / 2, "{nodes} nodes");
+        assert!(
+            servers.iter().filter(is_renewed).count() > nodes / 2,
+            "{nodes} nodes"
+        );
         healthy.block_on(guard.unlock()).unwrap();
-        assert!(servers.iter().filter(|server| server.get("name").is_none()).count() > nodes / 2);
+        assert!(
+            servers
+                .iter()
+                .filter(|server| server.get("name").is_none())
+                .count()
+                > nodes / 2
+        );
     };
-    thread::scope(|scope| [1, 3].map(|nodes| scope.spawn(move || check(nodes))).map(drop));
+    thread::scope(|scope| {
+        [1, 3]
+            .map(|nodes| scope.spawn(move || check(nodes)))
+            .map(drop)
+    });
 }
 
-/// Returns how many of 200 guards are lost if their runtime ends during renewal while another runtime uses
-/// the same `Redsync`.
+/// Returns how many of 200 guards are lost if their runtime ends during renewal while another
+/// runtime uses the same `Redsync`.
 fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
     // The other runtime has more than a second to connect and to renew them all.
     const EXPIRY: Duration = Duration::from_secs(3);
@@ -274,12 +329,19 @@ fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
     let guards = ending.block_on(async {
         let mut guards = Vec::new();
         for number in 0..200 {
-            guards.push(redsync.mutex(number.to_string()).expiry(EXPIRY).lock().await.unwrap());
+            guards.push(
+                redsync
+                    .mutex(number.to_string())
+                    .expiry(EXPIRY)
+                    .lock()
+                    .await
+                    .unwrap(),
+            );
         }
         guards
     });
-    // The only worker is blocked until all renewals are due and the shutdown has begun. It then starts the
-    // renewals, but polls only a few of them.
+    // The only worker is blocked until all renewals are due and the shutdown has begun. It then
+    // starts the renewals, but polls only a few of them.
     let (free, is_free) = mpsc::channel::<()>();
     let (alive, is_alive) = mpsc::channel::<()>();
     ending.spawn(async move { is_free.recv() });
@@ -295,7 +357,11 @@ fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
     let ends: Vec<_> = guards.iter().map(Guard::valid_until).collect();
     another.block_on(async {
         // Ends at the latest with the guards.
-        while guards.iter().zip(&ends).any(|(guard, end)| guard.is_valid() && guard.valid_until() <= *end) {
+        while guards
+            .iter()
+            .zip(&ends)
+            .any(|(guard, end)| guard.is_valid() && guard.valid_until() <= *end)
+        {
             // The result does not matter. The call lets the runtime take over.
             let _ = redsync.mutex("other").try_lock().await;
             // The pause between two calls.
@@ -328,8 +394,15 @@ fn every_lost_signal_is_on_time_while_slow_on_lost_functions_run() {
         let mut signals = Vec::new();
         for number in 0..10 {
             let gate = Arc::clone(&gate);
-            let mutex = redsync.mutex(number.to_string()).expiry(SECOND / 2).renew(false);
-            let guard = mutex.on_lost(move |_| drop(gate.read())).lock().await.unwrap();
+            let mutex = redsync
+                .mutex(number.to_string())
+                .expiry(SECOND / 2)
+                .renew(false);
+            let guard = mutex
+                .on_lost(move |_| drop(gate.read()))
+                .lock()
+                .await
+                .unwrap();
             signals.push(tokio::spawn(async move {
                 lost_on_time(&guard).await;
                 guard
@@ -358,16 +431,25 @@ fn the_lost_signal_does_not_wait_for_a_slow_on_lost() {
     let (end, signal) = (guard.valid_until(), runtime.spawn(guard.lost()));
 
     // The next renewal finds the loss.
-    runtime.block_on(node.release(guard.name(), guard.token(), Succession::HandOver)).unwrap();
+    runtime
+        .block_on(node.release(guard.name(), guard.token(), Succession::HandOver))
+        .unwrap();
 
-    is_called.recv_timeout(DEADLINE).expect("the library calls on_lost");
+    is_called
+        .recv_timeout(DEADLINE)
+        .expect("the library calls on_lost");
     wait_until("the signal completes", DEADLINE, || signal.is_finished());
-    assert!(SystemClock.now() < end, "the signal has waited for the end of the lease");
+    assert!(
+        SystemClock.now() < end,
+        "the signal has waited for the end of the lease"
+    );
 }
 
 /// Returns a guard whose runtime has ended.
 fn guard_without_runtime() -> Guard {
-    multi_thread(1).block_on(in_memory().mutex("name").expiry(SECOND).lock()).unwrap()
+    multi_thread(1)
+        .block_on(in_memory().mutex("name").expiry(SECOND).lock())
+        .unwrap()
 }
 
 #[test]
@@ -402,7 +484,12 @@ fn another_runtime_connects_while_the_first_is_stalled_during_connecting() {
     proxy.pass();
     let locked = another.block_on(async { timeout(5 * SECOND, mutex.lock()).await });
 
-    assert!(locked.expect("the client uses the server in time").unwrap().is_valid());
+    assert!(
+        locked
+            .expect("the client uses the server in time")
+            .unwrap()
+            .is_valid()
+    );
     drop(stalled);
 }
 
@@ -413,7 +500,9 @@ fn a_wait_returns_an_error_when_its_runtime_ends() {
     let holder = home.block_on(redsync.mutex("held").lock()).unwrap();
     let (mutex, handle) = (redsync.mutex("held"), ending.handle().clone());
     let waiting = thread::spawn(move || handle.block_on(mutex.lock()));
-    wait_until("a task waits", DEADLINE, || home.block_on(redsync.inspect("held")).unwrap().waiting() == 1);
+    wait_until("a task waits", DEADLINE, || {
+        home.block_on(redsync.inspect("held")).unwrap().waiting() == 1
+    });
 
     ending.shutdown_background();
 

@@ -1,8 +1,9 @@
-//! A holder is stopped (SIGSTOP) until its lock expires, and then resumed. It does no more work under the
-//! lock and notices the loss at once.
+//! A holder is stopped (SIGSTOP) until its lock expires, and then resumed. It does no more work
+//! under the lock and notices the loss at once.
 //!
-//! The holder is this test binary in a child process. Each line that it prints has the time just before it
-//! checked its guard. So a valid line after the guard's end is an error, wherever the stop fell.
+//! The holder is this test binary in a child process. Each line that it prints has the time just
+//! before it checked its guard. So a valid line after the guard's end is an error, wherever the
+//! stop fell.
 
 use std::io::{BufRead, BufReader, Write};
 use std::pin::{Pin, pin};
@@ -42,7 +43,11 @@ struct Line {
 impl Round {
     /// Returns the end of the guard.
     fn end(&self) -> u64 {
-        self.lines.iter().find(|line| line.who == "end").expect("the holder reports its end").nanos
+        self.lines
+            .iter()
+            .find(|line| line.who == "end")
+            .expect("the holder reports its end")
+            .nanos
     }
 
     fn of<'a>(&'a self, who: &'a str) -> impl Iterator<Item = &'a Line> {
@@ -59,8 +64,13 @@ impl Round {
 static RESULTS: LazyLock<Vec<Round>> = LazyLock::new(|| {
     let server = &RedisServer::start();
     thread::scope(|scope| {
-        let rounds: Vec<_> = (0..ROUNDS).map(|round| scope.spawn(move || run_round(server, round))).collect();
-        rounds.into_iter().map(|round| round.join().expect("the round succeeds")).collect()
+        let rounds: Vec<_> = (0..ROUNDS)
+            .map(|round| scope.spawn(move || run_round(server, round)))
+            .collect();
+        rounds
+            .into_iter()
+            .map(|round| round.join().expect("the round succeeds"))
+            .collect()
     })
 });
 
@@ -76,7 +86,10 @@ impl Drop for Holder {
 
 impl Holder {
     fn signal(&self, signal: &str) {
-        let sent = Command::new("kill").args([signal, &self.0.id().to_string()]).status().unwrap();
+        let sent = Command::new("kill")
+            .args([signal, &self.0.id().to_string()])
+            .status()
+            .unwrap();
         assert!(sent.success(), "kill {signal}");
     }
 }
@@ -84,8 +97,14 @@ impl Holder {
 fn run_round(server: &RedisServer, round: usize) -> Round {
     let name = format!("round {round}");
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "suspended::run_does_no_work_after_the_end", "--nocapture"]);
-    command.env(HOLDER, format!("{} {name}", server.url())).stdout(Stdio::piped());
+    command.args([
+        "--exact",
+        "suspended::run_does_no_work_after_the_end",
+        "--nocapture",
+    ]);
+    command
+        .env(HOLDER, format!("{} {name}", server.url()))
+        .stdout(Stdio::piped());
     let mut holder = Holder(command.spawn().unwrap());
     let written = BufReader::new(holder.0.stdout.take().unwrap());
     let lines = Arc::new(Mutex::new(Vec::<Line>::new()));
@@ -93,42 +112,73 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
         let lines = Arc::clone(&lines);
         move || {
             for line in written.lines() {
-                lines.lock().unwrap().extend(parsed(&line.expect("the holder writes text")));
+                lines
+                    .lock()
+                    .unwrap()
+                    .extend(parsed(&line.expect("the holder writes text")));
             }
         }
     });
-    wait_until("the holder works and waits under the lock", DEADLINE, || {
-        let lines = lines.lock().unwrap();
-        ["work", "wait"].into_iter().all(|who| lines.iter().filter(|line| line.who == who).count() > 50)
-    });
+    wait_until(
+        "the holder works and waits under the lock",
+        DEADLINE,
+        || {
+            let lines = lines.lock().unwrap();
+            ["work", "wait"]
+                .into_iter()
+                .all(|who| lines.iter().filter(|line| line.who == who).count() > 50)
+        },
+    );
     // Long enough for a renewal, and different in each round.
     thread::sleep(Duration::from_millis(600 + rand::random_range(0..300)));
 
     holder.signal("-STOP");
     let stopped = std::time::Instant::now();
     let rival = redsync::blocking::Redsync::connect([server.url()]).unwrap();
-    let rival = rival.mutex(&name).expiry(60 * SECOND).wait(STOP).lock().expect("the lease runs out");
+    let rival = rival
+        .mutex(&name)
+        .expiry(60 * SECOND)
+        .wait(STOP)
+        .lock()
+        .expect("the lease runs out");
     // The rest of the stop.
     thread::sleep(STOP.saturating_sub(stopped.elapsed()));
     holder.signal("-CONT");
 
-    wait_until("the holder ends", DEADLINE, || holder.0.try_wait().unwrap().is_some());
+    wait_until("the holder ends", DEADLINE, || {
+        holder.0.try_wait().unwrap().is_some()
+    });
     reading.join().unwrap();
     let lines = std::mem::take(&mut *lines.lock().unwrap());
     let next_holder_is_unaffected = server.get(&name).as_deref() == Some(rival.token().as_str());
-    Round { lines, next_holder_is_unaffected }
+    Round {
+        lines,
+        next_holder_is_unaffected,
+    }
 }
 
 fn parsed(line: &str) -> Option<Line> {
     let mut words = line.strip_prefix('@')?.split(' ');
     let who = words.next()?.to_owned();
-    Some(Line { who, nanos: words.next()?.parse().ok()?, is_valid: words.next()?.parse().ok()? })
+    Some(Line {
+        who,
+        nanos: words.next()?.parse().ok()?,
+        is_valid: words.next()?.parse().ok()?,
+    })
 }
 
 /// The holder's part, in the child process.
 async fn hold(url: &str, name: &str) {
     let redsync = over([url.to_owned()]);
-    let guard = Arc::new(redsync.mutex(name).expiry(SECOND).timeout_factor(0.25).lock().await.unwrap());
+    let guard = Arc::new(
+        redsync
+            .mutex(name)
+            .expiry(SECOND)
+            .timeout_factor(0.25)
+            .lock()
+            .await
+            .unwrap(),
+    );
     let checking = thread::spawn({
         let guard = Arc::clone(&guard);
         move || {
@@ -136,9 +186,17 @@ async fn hold(url: &str, name: &str) {
             while is_valid {
                 let now = SystemClock.now().as_nanos();
                 is_valid = guard.is_valid();
-                // The stop may come in between. So a valid guard gets the time before, and a lost one the
-                // time after.
-                report("check", if is_valid { now } else { SystemClock.now().as_nanos() }, is_valid);
+                // The stop may come in between. So a valid guard gets the time before, and a lost
+                // one the time after.
+                report(
+                    "check",
+                    if is_valid {
+                        now
+                    } else {
+                        SystemClock.now().as_nanos()
+                    },
+                    is_valid,
+                );
                 // The pause between two checks.
                 thread::sleep(Duration::from_millis(1));
             }
@@ -199,12 +257,24 @@ fn report(who: &str, nanos: u64, is_valid: bool) {
 fn run_does_no_work_after_the_end() {
     if let Ok(holder) = std::env::var(HOLDER) {
         let (url, name) = holder.split_once(' ').unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
         return runtime.unwrap().block_on(hold(url, name));
     }
     for round in &*RESULTS {
-        assert!(round.of("work").count() > 50, "the holder worked before the stop");
-        assert_eq!(round.late("work").map(|line| line.nanos - round.end()).collect::<Vec<_>>(), [0; 0]);
+        assert!(
+            round.of("work").count() > 50,
+            "the holder worked before the stop"
+        );
+        assert_eq!(
+            round
+                .late("work")
+                .map(|line| line.nanos - round.end())
+                .collect::<Vec<_>>(),
+            [0; 0]
+        );
     }
 }
 
@@ -218,7 +288,10 @@ fn run_returns_lost_after_a_long_stop() {
 #[test]
 fn the_guard_is_invalid_at_the_first_check_after_the_stop() {
     for round in &*RESULTS {
-        let first = round.late("check").next().expect("the holder checks after the stop");
+        let first = round
+            .late("check")
+            .next()
+            .expect("the holder checks after the stop");
         assert!(!first.is_valid);
         assert!(
             first.nanos - round.end() > u64::try_from((STOP / 4).as_nanos()).unwrap(),
@@ -230,8 +303,17 @@ fn the_guard_is_invalid_at_the_first_check_after_the_stop() {
 #[test]
 fn the_lost_signal_completes_before_other_work_in_the_same_task() {
     for round in &*RESULTS {
-        assert!(round.of("wait").count() > 50, "the waiter ran before the stop");
-        assert_eq!(round.late("wait").map(|line| line.nanos - round.end()).collect::<Vec<_>>(), [0; 0]);
+        assert!(
+            round.of("wait").count() > 50,
+            "the waiter ran before the stop"
+        );
+        assert_eq!(
+            round
+                .late("wait")
+                .map(|line| line.nanos - round.end())
+                .collect::<Vec<_>>(),
+            [0; 0]
+        );
         assert_eq!(round.late("lost").count(), 1);
     }
 }

@@ -16,23 +16,38 @@ fn all_processes_read_one_clock() {
     SystemClock.now();
     std::thread::sleep(HEAD_START);
 
-    tell_another_process("all_processes_read_one_clock", &SystemClock.now().as_nanos().to_string());
+    tell_another_process(
+        "all_processes_read_one_clock",
+        &SystemClock.now().as_nanos().to_string(),
+    );
 }
 
 #[tokio::test]
 async fn another_process_does_not_get_a_held_sqlite_lock() {
     let client = |url: &str| Redsync::builder().urls([url]).build().unwrap();
     if let Some(url) = told() {
-        return assert!(client(&url).mutex("report").try_lock().await.unwrap().is_none());
+        return assert!(
+            client(&url)
+                .mutex("report")
+                .try_lock()
+                .await
+                .unwrap()
+                .is_none()
+        );
     }
     let directory = tempfile::tempdir().unwrap();
     let url = SqliteNode::new(directory.path().join("locks.db")).to_string();
     let holder = client(&url);
-    // On a clock that starts at its first reading, the other process would take this lease for one from
-    // before a reboot.
+    // On a clock that starts at its first reading, the other process would take this lease for one
+    // from before a reboot.
     SystemClock.now();
     tokio::time::sleep(HEAD_START).await;
-    let _guard = holder.mutex("report").expiry(60 * HEAD_START).lock().await.unwrap();
+    let _guard = holder
+        .mutex("report")
+        .expiry(60 * HEAD_START)
+        .lock()
+        .await
+        .unwrap();
 
     tell_another_process("another_process_does_not_get_a_held_sqlite_lock", &url);
 }
@@ -40,34 +55,52 @@ async fn another_process_does_not_get_a_held_sqlite_lock() {
 #[test]
 fn the_name_of_a_node_is_a_url_of_its_file() {
     let node = SqliteNode::new("my locks.db");
-    assert_eq!(SqliteNode::open(&node.to_string()).unwrap().path(), node.path());
+    assert_eq!(
+        SqliteNode::open(&node.to_string()).unwrap().path(),
+        node.path()
+    );
 }
 
 #[test]
 fn a_url_names_a_drive_on_windows_only() {
     let names_the_drive =
         |url| SqliteNode::open(url).is_ok_and(|node| node.path() == Path::new(r"C:\app\x.db"));
-    for url in
-        [r"sqlite:///C:/app/x.db", r"sqlite://C:/app/x.db", r"sqlite://C:\app\x.db", r"sqlite:///C:\app\x.db"]
-    {
+    for url in [
+        r"sqlite:///C:/app/x.db",
+        r"sqlite://C:/app/x.db",
+        r"sqlite://C:\app\x.db",
+        r"sqlite:///C:\app\x.db",
+    ] {
         assert_eq!(names_the_drive(url), cfg!(windows), "{url}");
     }
-    let refusal = SqliteNode::open(r"sqlite://C:\app\x.db?mode=7").unwrap_err().to_string();
+    let refusal = SqliteNode::open(r"sqlite://C:\app\x.db?mode=7")
+        .unwrap_err()
+        .to_string();
     assert_eq!(refusal.contains("x.db"), cfg!(windows), "{refusal}");
 }
 
 #[test]
 fn a_path_that_depends_on_the_current_drive_is_refused() {
     assert!(SqliteNode::open("sqlite://C:x.db").is_err());
-    assert_eq!(SqliteNode::open("sqlite:///app/x.db").is_err(), cfg!(windows));
+    assert_eq!(
+        SqliteNode::open("sqlite:///app/x.db").is_err(),
+        cfg!(windows)
+    );
 }
 
 /// Runs `test` in another process, where [`told`] returns `text`.
 fn tell_another_process(test: &str, text: &str) {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    let output = command.args(["--exact", &format!("systems::{test}")]).env(TOLD, text).output().unwrap();
+    let output = command
+        .args(["--exact", &format!("systems::{test}")])
+        .env(TOLD, text)
+        .output()
+        .unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    assert!(
+        output.status.success() && said.contains("1 passed"),
+        "{said}"
+    );
 }
 
 fn told() -> Option<String> {

@@ -1,4 +1,5 @@
-//! Planned failovers at default settings: holders keep their locks, and waiters find the new primary.
+//! Planned failovers at default settings: holders keep their locks, and waiters find the new
+//! primary.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,21 @@ const EXPIRY: Duration = Duration::from_secs(8);
 /// Connects to a primary that looks as if it had not failed over for an hour.
 async fn settled(url: &str, primary: &RedisServer) -> Redsync {
     let _ = connect(url).await.mutex("name").try_lock().await;
-    let key = primary.keys().into_iter().find(|key| key.ends_with(":redsync:marker")).unwrap();
+    let key = primary
+        .keys()
+        .into_iter()
+        .find(|key| key.ends_with(":redsync:marker"))
+        .unwrap();
     let marker = primary.get(&key).unwrap();
     let (incarnation, stamped) = marker.split_once(' ').unwrap();
-    primary.set(&key, &format!("{incarnation} {}", stamped.parse::<u64>().unwrap() - 3_600_000_000), None);
+    primary.set(
+        &key,
+        &format!(
+            "{incarnation} {}",
+            stamped.parse::<u64>().unwrap() - 3_600_000_000
+        ),
+        None,
+    );
     connect(url).await
 }
 
@@ -25,37 +37,53 @@ async fn connect(url: &str) -> Redsync {
     Redsync::connect([url]).await.unwrap()
 }
 
-/// Fails if a guard has less than a sixth of its expiry left within `time`, because `redsync run` ends its
-/// command then.
+/// Fails if a guard has less than a sixth of its expiry left within `time`, because `redsync run`
+/// ends its command then.
 async fn watch(guards: &[&Guard], time: Duration) {
     let began = Instant::now();
     while began.elapsed() < time {
         for guard in guards {
             if guard.remaining() < EXPIRY / 6 {
-                panic!("{:?} after {:?}: {}", guard.name(), began.elapsed(), guard.lost().await);
+                panic!(
+                    "{:?} after {:?}: {}",
+                    guard.name(),
+                    began.elapsed(),
+                    guard.lost().await
+                );
             }
         }
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Starts a client that only waits for the lock `name`, and returns when it is in the queue of `primary`.
+/// Starts a client that only waits for the lock `name`, and returns when it is in the queue of
+/// `primary`.
 async fn wait_on(url: &str, primary: &RedisServer) -> JoinHandle<Guard> {
     let mutex = connect(url).await.mutex("name");
     let waiting = tokio::spawn(async move { mutex.lock().await.unwrap() });
-    wait_until("the waiter is in the queue", DEADLINE, || primary.waiting("name") == 1);
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        primary.waiting("name") == 1
+    });
     waiting
 }
 
 fn has(server: &RedisServer, guard: &Guard) -> bool {
-    server.get(guard.name().as_str()).is_some_and(|token| token == guard.token().as_str())
+    server
+        .get(guard.name().as_str())
+        .is_some_and(|token| token == guard.token().as_str())
 }
 
-/// Starts servers as a Helm chart does. Whichever replica takes over refuses writes until [`let_write`].
+/// Starts servers as a Helm chart does. Whichever replica takes over refuses writes until
+/// [`let_write`].
 fn chart() -> Sentinels {
-    let sentinels = Sentinels::builder().min_replicas_to_write(1).min_replicas_max_lag(5).start();
+    let sentinels = Sentinels::builder()
+        .min_replicas_to_write(1)
+        .min_replicas_max_lag(5)
+        .start();
     for replica in [1, 2] {
-        sentinels.server(replica).command(&["CONFIG", "SET", "min-replicas-to-write", "3"]);
+        sentinels
+            .server(replica)
+            .command(&["CONFIG", "SET", "min-replicas-to-write", "3"]);
     }
     sentinels
 }
@@ -74,8 +102,8 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
     let redsync = settled(&url, old).await;
     let plain = redsync.mutex("name").lock().await.unwrap();
-    // The client's first sight of the primary is too old by then. The failover meets each guard at another
-    // phase of its renewal.
+    // The client's first sight of the primary is too old by then. The failover meets each guard at
+    // another phase of its renewal.
     sleep(EXPIRY + EXPIRY / 9).await;
     let reader = redsync.rw_mutex("read").read().lock().await.unwrap();
     sleep(EXPIRY / 9).await;
@@ -85,11 +113,16 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
 
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
     watch(&[&plain, &reader, &brief], EXPIRY + Duration::from_secs(1)).await;
-    assert!(!has(new, &plain) && !has(old, &plain), "no server has extended the lease");
+    assert!(
+        !has(new, &plain) && !has(old, &plain),
+        "no server has extended the lease"
+    );
     brief.unlock().await.unwrap();
     // A waiter gets the free lease first, because the holder has just been renewed.
     let (mutex, end) = (connect(&url).await.mutex("name"), plain.valid_until());
-    wait_until("the guard is renewed", DEADLINE, || plain.valid_until() > end);
+    wait_until("the guard is renewed", DEADLINE, || {
+        plain.valid_until() > end
+    });
     let_write(new);
     new.set("foreign", "a token of another library", None);
     let waiting = tokio::spawn(async move { mutex.lock().await.unwrap() });
@@ -97,7 +130,10 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
 
     assert!(has(new, &plain) && new.get("read").is_some() && new.get("brief").is_none());
     assert!(!waiting.is_finished(), "two clients hold the lock");
-    assert_eq!(new.get("foreign").as_deref(), Some("a token of another library"));
+    assert_eq!(
+        new.get("foreign").as_deref(),
+        Some("a token of another library")
+    );
     assert!(!foreign.is_valid());
     plain.unlock().await.unwrap();
     drop(timeout(3 * DEADLINE, waiting).await.unwrap().unwrap());
@@ -107,9 +143,19 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
 async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings() {
     let sentinels = Sentinels::start();
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
-    let guard = settled(&url, old).await.mutex("name").renew(false).lock().await.unwrap();
+    let guard = settled(&url, old)
+        .await
+        .mutex("name")
+        .renew(false)
+        .lock()
+        .await
+        .unwrap();
     forbid_demotion(old);
-    if old.command(&["CLIENT", "PAUSE", "60000", "WRITE"]).error().is_some() {
+    if old
+        .command(&["CLIENT", "PAUSE", "60000", "WRITE"])
+        .error()
+        .is_some()
+    {
         return; // Redis 6.0 cannot pause only writes.
     }
     sentinels.await_new_primary(sentinels.failover());
@@ -120,7 +166,10 @@ async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings(
         said = guard.extend().await.unwrap_err().to_string();
     }
 
-    assert!(said.contains("CLIENT PAUSE") && said.contains("min-replicas-to-write 1"), "{said}");
+    assert!(
+        said.contains("CLIENT PAUSE") && said.contains("min-replicas-to-write 1"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,7 +179,9 @@ async fn a_holder_that_has_seen_another_library_s_lease_does_not_put_its_own_bac
     let guard = redsync.mutex("name").lock().await.unwrap();
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
     let end = guard.valid_until() + EXPIRY / 4;
-    wait_until("the pause protects the holder", DEADLINE, || guard.valid_until() > end);
+    wait_until("the pause protects the holder", DEADLINE, || {
+        guard.valid_until() > end
+    });
     let_write(new);
     new.set("name", "a token of another library", None);
 
@@ -147,12 +198,18 @@ async fn a_new_primary_that_refuses_writes_protects_nobody_while_the_sentinels_a
     let guard = redsync.mutex("name").lock().await.unwrap();
     sentinels.await_new_primary(sentinels.failover());
     let end = guard.valid_until() + EXPIRY / 4;
-    wait_until("the pause protects the holder", DEADLINE, || guard.valid_until() > end);
+    wait_until("the pause protects the holder", DEADLINE, || {
+        guard.valid_until() > end
+    });
 
     // One goes on naming the server, but most could have replaced it.
-    sentinels.sentinels()[1..].iter().for_each(RedisServer::pause);
+    sentinels.sentinels()[1..]
+        .iter()
+        .for_each(RedisServer::pause);
 
-    timeout(2 * EXPIRY, guard.lost()).await.expect("the guard is lost");
+    timeout(2 * EXPIRY, guard.lost())
+        .await
+        .expect("the guard is lost");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,16 +238,26 @@ async fn a_holder_extends_its_lease_on_a_former_primary_that_still_takes_writes(
     let forced = redsync.mutex("forced").lock().await.unwrap();
     for replica in [sentinels.server(1), sentinels.server(2)] {
         // Stands for a lease that was granted after the promotion.
-        wait_until("the replica has the lease", DEADLINE, || has(replica, &behind));
+        wait_until("the replica has the lease", DEADLINE, || {
+            has(replica, &behind)
+        });
         replica.command(&["CONFIG", "SET", "replica-read-only", "no"]);
         replica.command(&["DEL", "behind"]);
     }
     forbid_demotion(old);
 
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
-    wait_until("the new primary has extended the leases", DEADLINE, || has(new, &behind));
-    wait_until("it has lasted a while", DEADLINE, || new.pttl("forced") < 7_000);
-    wait_until("the new primary has extended this one too", DEADLINE, || new.pttl("forced") > 7_000);
+    wait_until("the new primary has extended the leases", DEADLINE, || {
+        has(new, &behind)
+    });
+    wait_until("it has lasted a while", DEADLINE, || {
+        new.pttl("forced") < 7_000
+    });
+    wait_until(
+        "the new primary has extended this one too",
+        DEADLINE,
+        || new.pttl("forced") > 7_000,
+    );
     // The holder notes that a moment after the server.
     watch(&[&guard, &behind], Duration::from_secs(1)).await;
     new.command(&["DEL", "forced"]);
@@ -210,16 +277,24 @@ async fn after_a_crash_the_loss_names_an_expiry_that_outlasts_the_failover() {
     sentinels.kill_primary();
 
     let lost = timeout(2 * EXPIRY, guard.lost()).await.unwrap().to_string();
-    let seconds = lost.split_once("takes an expiry of at least ").unwrap_or_else(|| panic!("{lost}")).1;
+    let seconds = lost
+        .split_once("takes an expiry of at least ")
+        .unwrap_or_else(|| panic!("{lost}"))
+        .1;
     // A cut-off primary may grant for 12 s, and only half of the expiry is available.
-    assert!((24..45).contains(&seconds.split('s').next().unwrap().parse().unwrap()), "{lost}");
+    assert!(
+        (24..45).contains(&seconds.split('s').next().unwrap().parse().unwrap()),
+        "{lost}"
+    );
 }
 
-/// Returns the number of the primary with the lock `name`, and a client. Members take as long as by default
-/// to call another one dead.
+/// Returns the number of the primary with the lock `name`, and a client. Members take as long as by
+/// default to call another one dead.
 async fn on_patient(cluster: &Cluster) -> (usize, Redsync) {
     for number in 0..6 {
-        cluster.server(number).command(&["CONFIG", "SET", "cluster-node-timeout", "15000"]);
+        cluster
+            .server(number)
+            .command(&["CONFIG", "SET", "cluster-node-timeout", "15000"]);
     }
     let old = cluster.owner(cluster.slot_of("name"));
     (old, settled(&cluster.url(), cluster.server(old)).await)
@@ -257,7 +332,10 @@ async fn a_client_that_only_waits_finds_the_successor_of_a_cluster_s_crashed_pri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_only_waits_finds_the_successor_that_the_sentinels_name() {
-    let sentinels = Sentinels::builder().min_replicas_to_write(1).min_replicas_max_lag(1).start();
+    let sentinels = Sentinels::builder()
+        .min_replicas_to_write(1)
+        .min_replicas_max_lag(1)
+        .start();
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
     settled(&url, old).await;
     old.set("name", "another", Some(5_000));
@@ -265,14 +343,25 @@ async fn a_client_that_only_waits_finds_the_successor_that_the_sentinels_name() 
 
     let new = sentinels.server(sentinels.await_new_primary(sentinels.kill_primary()));
 
-    assert!(has(new, &timeout(4 * DEADLINE, waiting).await.unwrap().unwrap()));
+    assert!(has(
+        new,
+        &timeout(4 * DEADLINE, waiting).await.unwrap().unwrap()
+    ));
 }
 
 /// Takes the lock `name` behind an address that a provider moves.
 async fn hold_behind(pair: &Pair, is_renewed: bool) -> (Redsync, Guard) {
     let redsync = settled(&format!("{}?failover=on", pair.proxy.url()), &pair.first).await;
-    let guard = redsync.mutex("name").renew(is_renewed).timeout_factor(0.5).lock().await.unwrap();
-    wait_until("the replica has the lease", DEADLINE, || has(&pair.second, &guard));
+    let guard = redsync
+        .mutex("name")
+        .renew(is_renewed)
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap();
+    wait_until("the replica has the lease", DEADLINE, || {
+        has(&pair.second, &guard)
+    });
     (redsync, guard)
 }
 
@@ -309,7 +398,8 @@ async fn no_extension_counts_while_a_former_primary_may_still_grant() {
 
     let refusal = refusal_of(&guard).await;
     assert!(
-        refusal.contains("may still grant this lock") && refusal.contains("an expiry of at least 2"),
+        refusal.contains("may still grant this lock")
+            && refusal.contains("an expiry of at least 2"),
         "{refusal}"
     );
 }
@@ -336,7 +426,11 @@ async fn a_demoted_primary_says_nothing_once_it_was_unseen_for_an_expiry() {
     sleep(Duration::from_secs(2)).await;
 
     // Other clients may have this expiry for their ceiling.
-    let refusal = guard.extend_by(Duration::from_secs(2)).await.unwrap_err().to_string();
+    let refusal = guard
+        .extend_by(Duration::from_secs(2))
+        .await
+        .unwrap_err()
+        .to_string();
 
     assert!(refusal.contains("may still grant this lock"), "{refusal}");
 }

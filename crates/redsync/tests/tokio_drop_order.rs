@@ -1,6 +1,6 @@
-//! The order in which tokio ends a current-thread runtime. `src/runtime/closed.rs` relies on it, and tokio does
-//! not document it. This file uses only tokio, so that `scripts/oldest-dependencies` can run it on the oldest
-//! version too.
+//! The order in which tokio ends a current-thread runtime. `src/runtime/closed.rs` relies on it,
+//! and tokio does not document it. This file uses only tokio, so that `scripts/oldest-dependencies`
+//! can run it on the oldest version too.
 
 use std::future::pending;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Reports, when its runtime drops it, on which thread that is and whether the pool is closed by then.
+/// Reports, when its runtime drops it, on which thread that is and whether the pool is closed by
+/// then.
 struct Witness(Sender<(ThreadId, bool)>);
 
 impl Drop for Witness {
     fn drop(&mut self) {
-        self.0.send((thread::current().id(), is_pool_closed(&Handle::current()))).unwrap();
+        self.0
+            .send((thread::current().id(), is_pool_closed(&Handle::current())))
+            .unwrap();
     }
 }
 

@@ -1,4 +1,5 @@
-//! Pushed grants of restarted nodes. They do not count until the node's uptime exceeds the expiry plus drift.
+//! Pushed grants of restarted nodes. They do not count until the node's uptime exceeds the expiry
+//! plus drift.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ const QUARANTINE: Duration = Duration::from_millis(8_082);
 /// The token of the waiter's guard, if that guard is valid.
 type Held = Option<String>;
 
-/// Restarts some of three nodes, waits for `before`, and then releases the lock to a waiter. Returns the
-/// clock, the waiter, the time of the restart and the token of the new holder.
+/// Restarts some of three nodes, waits for `before`, and then releases the lock to a waiter.
+/// Returns the clock, the waiter, the time of the restart and the token of the new holder.
 async fn handed_over(
     restarted: usize,
     before: Duration,
@@ -44,7 +45,9 @@ async fn handed_over(
     nodes[..restarted].iter().for_each(Scripted::restart);
     let at = clock.now();
     while clock.now() < at + before {
-        let next = clock.next_wake().map_or(at + before, |next| next.min(at + before));
+        let next = clock
+            .next_wake()
+            .map_or(at + before, |next| next.min(at + before));
         clock.advance(next.saturating_since(clock.now()));
         settle().await;
     }
@@ -52,7 +55,15 @@ async fn handed_over(
     holder.unlock().await.unwrap();
     let look = nodes[0].inspect(&name).await.unwrap();
     settle().await;
-    (clock, waiter, at, look.holder.expect("the lock has a new holder").token().to_owned())
+    (
+        clock,
+        waiter,
+        at,
+        look.holder
+            .expect("the lock has a new holder")
+            .token()
+            .to_owned(),
+    )
 }
 
 /// Advances the clock until `task` ends. Returns its output and the time.
@@ -75,7 +86,10 @@ async fn a_restarted_minority_does_not_delay_a_hand_over() {
 #[tokio::test]
 async fn pushed_grants_of_a_restarted_majority_count_only_after_its_quarantine() {
     let (clock, waiter, restarted, token) = handed_over(2, Duration::ZERO, false).await;
-    assert!(!waiter.is_finished(), "a majority may have forgotten another holder");
+    assert!(
+        !waiter.is_finished(),
+        "a majority may have forgotten another holder"
+    );
 
     let (held, acquired_at) = drive(&clock, waiter).await;
 
@@ -88,14 +102,21 @@ async fn pushed_grants_of_a_restarted_majority_count_only_after_its_quarantine()
         acquired_at < restarted + QUARANTINE + Duration::from_millis(200),
         "more than 200 ms after the quarantine"
     );
-    assert_eq!(held, Some(token), "the waiter keeps the lease of the hand-over");
+    assert_eq!(
+        held,
+        Some(token),
+        "the waiter keeps the lease of the hand-over"
+    );
 }
 
 #[tokio::test]
 async fn leases_from_the_quarantine_of_a_majority_never_supply_a_fence() {
     for before in [Duration::ZERO, QUARANTINE - Duration::from_millis(40)] {
         let (clock, waiter, restarted, token) = handed_over(2, before, true).await;
-        assert!(!waiter.is_finished(), "a majority may have forgotten another holder");
+        assert!(
+            !waiter.is_finished(),
+            "a majority may have forgotten another holder"
+        );
 
         let (held, acquired_at) = drive(&clock, waiter).await;
 
@@ -104,7 +125,8 @@ async fn leases_from_the_quarantine_of_a_majority_never_supply_a_fence() {
             "{:?} after the restart",
             acquired_at.saturating_since(restarted)
         );
-        // The nodes may have used these counter values before the restart. The waiter must draw a new token.
+        // The nodes may have used these counter values before the restart. The waiter must draw a
+        // new token.
         let held = held.expect("the guard is valid");
         assert_ne!(held, token, "handed over {before:?} after the restart");
     }

@@ -9,15 +9,26 @@ use redsync_testkit::RedisServer;
 async fn while_locked(server: &RedisServer, url: &str) -> String {
     let locked = over([url.to_owned()]).mutex("name").lock().await;
     let guard = locked.unwrap_or_else(|error| panic!("{url}: {error}"));
-    let said = format!("{} {}", server.info("keyspace"), server.command(&["CLIENT", "LIST"]).text());
+    let said = format!(
+        "{} {}",
+        server.info("keyspace"),
+        server.command(&["CLIENT", "LIST"]).text()
+    );
     guard.unlock().await.unwrap();
     said
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_form_locks_as_its_user_in_its_database() {
-    let server = RedisServer::builder().tls().password("other").user("ann", "p@ss", "~* &* +@all").start();
-    let sentinel = RedisServer::builder().password("watch").sentinel_of("127.0.0.1", server.port()).start();
+    let server = RedisServer::builder()
+        .tls()
+        .password("other")
+        .user("ann", "p@ss", "~* &* +@all")
+        .start();
+    let sentinel = RedisServer::builder()
+        .password("watch")
+        .sentinel_of("127.0.0.1", server.port())
+        .start();
     let (plain, secure) = (server.address(), format!("localhost:{}", server.tls_port()));
     let (directory, sentinel) = (server.dir().display(), sentinel.address());
     let urls = [
@@ -28,13 +39,16 @@ async fn each_form_locks_as_its_user_in_its_database() {
         ),
         format!("rediss://ann:p%40ss@{secure}/4#insecure"),
         format!("unix://ann:p%40ss@{directory}/redis.sock?db=5"),
-        format!("redis-sentinel://ann:p%40ss@{sentinel}/6?sentinelPassword=watch&failover=off#main"),
+        format!(
+            "redis-sentinel://ann:p%40ss@{sentinel}/6?sentinelPassword=watch&failover=off#main"
+        ),
     ];
     for (database, url) in (1..).zip(urls) {
         let said = while_locked(&server, &url).await;
         assert_contains(&said, &[&format!("db{database}:keys=")]);
-        let is_ours =
-            |client: &str| client.contains(&format!(" db={database} ")) && client.contains("user=ann");
+        let is_ours = |client: &str| {
+            client.contains(&format!(" db={database} ")) && client.contains("user=ann")
+        };
         assert!(said.lines().any(is_ours), "{url}: {said}");
     }
 }
@@ -57,7 +71,8 @@ async fn a_user_without_a_password_is_not_the_default_user() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_certificate_works_under_each_name_and_in_one_file_with_its_key() {
     let server = RedisServer::builder().tls_mutual().start();
-    let both = ["client.pem", "client.key"].map(|file| fs::read_to_string(server.dir().join(file)).unwrap());
+    let both = ["client.pem", "client.key"]
+        .map(|file| fs::read_to_string(server.dir().join(file)).unwrap());
     fs::write(server.dir().join("both.pem"), both.concat()).unwrap();
     for files in [
         "ssl_ca_certs=DIR/ca.pem&ssl_certfile=DIR/client.pem&ssl_keyfile=DIR/client.key",
@@ -65,7 +80,11 @@ async fn a_client_certificate_works_under_each_name_and_in_one_file_with_its_key
         "ca=DIR/ca.pem&cert=DIR/both.pem",
     ] {
         let files = files.replace("DIR", &server.dir().display().to_string());
-        while_locked(&server, &format!("rediss://localhost:{}?{files}", server.tls_port())).await;
+        while_locked(
+            &server,
+            &format!("rediss://localhost:{}?{files}", server.tls_port()),
+        )
+        .await;
     }
 }
 
@@ -74,8 +93,11 @@ async fn a_login_without_a_password_locks_on_a_server_without_logins() {
     let server = RedisServer::start();
     for login in ["app@", "app:@", "default@"] {
         for parameters in ["", "?protocol=2"] {
-            let said =
-                while_locked(&server, &format!("redis://{login}{}{parameters}", server.address())).await;
+            let said = while_locked(
+                &server,
+                &format!("redis://{login}{}{parameters}", server.address()),
+            )
+            .await;
             assert_contains(&said, &["user=default"]);
         }
     }
@@ -89,7 +111,10 @@ async fn a_word_alone_is_a_password() {
     while_locked(&server, &url("sesame")).await;
     for wrong in ["simsalabim", "app:"] {
         let error = over([url(wrong)]).mutex("name").lock().await.unwrap_err();
-        assert!(error.remedy().is_some() && !format!("{error} {error:?}").contains("simsalabim"), "{error}");
+        assert!(
+            error.remedy().is_some() && !format!("{error} {error:?}").contains("simsalabim"),
+            "{error}"
+        );
     }
 }
 
@@ -97,7 +122,11 @@ async fn a_word_alone_is_a_password() {
 async fn a_wrong_password_of_a_user_is_refused_on_a_server_without_logins() {
     let server = RedisServer::start();
 
-    let connected = redsync::Redsync::connect(format!("redis://app:wrong@{}", server.address())).await;
+    let connected =
+        redsync::Redsync::connect(format!("redis://app:wrong@{}", server.address())).await;
 
-    assert_eq!(connected.unwrap_err().remedy(), Some(redsync::Remedy::Access));
+    assert_eq!(
+        connected.unwrap_err().remedy(),
+        Some(redsync::Remedy::Access)
+    );
 }

@@ -33,9 +33,11 @@ impl FromStr for Peer {
         let (name, command) = line.split_once('=').ok_or_else(refused)?;
         let mut words = command.split_whitespace().map(str::to_owned);
         match words.next() {
-            Some(program) if !name.is_empty() => {
-                Ok(Self { name: name.to_owned(), program, arguments: words.collect() })
-            }
+            Some(program) if !name.is_empty() => Ok(Self {
+                name: name.to_owned(),
+                program,
+                arguments: words.collect(),
+            }),
             _ => Err(refused()),
         }
     }
@@ -48,8 +50,8 @@ pub(crate) struct Agent {
     child: Child,
     commands: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
-    /// True if an answer is outstanding or the process has ended. A later line could then belong to an
-    /// earlier command.
+    /// True if an answer is outstanding or the process has ended. A later line could then belong to
+    /// an earlier command.
     has_failed: bool,
 }
 
@@ -94,7 +96,11 @@ impl Agent {
         match greeting.strip_prefix("ready ") {
             Some(library) => library.clone_into(&mut agent.library),
             None => {
-                return Err(format!("the {} agent is not ready: it said {greeting:?}", agent.name).into());
+                return Err(format!(
+                    "the {} agent is not ready: it said {greeting:?}",
+                    agent.name
+                )
+                .into());
             }
         }
         Ok(agent)
@@ -106,7 +112,11 @@ impl Agent {
     }
 
     /// Makes one attempt to take a lock.
-    pub(crate) async fn lock(&mut self, name: &str, expiry: Duration) -> Result<LockAnswer, Box<dyn Error>> {
+    pub(crate) async fn lock(
+        &mut self,
+        name: &str,
+        expiry: Duration,
+    ) -> Result<LockAnswer, Box<dyn Error>> {
         let command = format!("lock {name} {}", expiry.as_millis());
         let answer = self.ask(&command).await?;
         match answer.split_once(' ') {
@@ -117,8 +127,13 @@ impl Agent {
     }
 
     /// Extends the peer's lock to `expiry` from now.
-    pub(crate) async fn extend(&mut self, name: &str, expiry: Duration) -> Result<Outcome, Box<dyn Error>> {
-        self.tell(&format!("extend {name} {}", expiry.as_millis())).await
+    pub(crate) async fn extend(
+        &mut self,
+        name: &str,
+        expiry: Duration,
+    ) -> Result<Outcome, Box<dyn Error>> {
+        self.tell(&format!("extend {name} {}", expiry.as_millis()))
+            .await
     }
 
     /// Releases the peer's lock.
@@ -138,7 +153,10 @@ impl Agent {
             self.child.wait().await
         };
         if !matches!(timeout(END_DEADLINE, went).await, Ok(Ok(_))) {
-            eprintln!("redsync-interop: the {} agent does not end; killing it", self.name);
+            eprintln!(
+                "redsync-interop: the {} agent does not end; killing it",
+                self.name
+            );
             let _ = self.child.kill().await;
         }
     }
@@ -158,8 +176,16 @@ impl Agent {
             return Err(format!("the {} agent has failed earlier", self.name).into());
         }
         self.has_failed = true;
-        let sent = self.commands.write_all(format!("{command}\n").as_bytes()).await;
-        sent.map_err(|error| format!("cannot send {command:?} to the {} agent: {error}", self.name))?;
+        let sent = self
+            .commands
+            .write_all(format!("{command}\n").as_bytes())
+            .await;
+        sent.map_err(|error| {
+            format!(
+                "cannot send {command:?} to the {} agent: {error}",
+                self.name
+            )
+        })?;
         self.read_answer(command).await
     }
 
@@ -171,8 +197,12 @@ impl Agent {
                 self.has_failed = false;
                 Ok(answer)
             }
-            Ok(Ok(None)) => Err(format!("the {agent} agent ended instead of answering {command:?}").into()),
-            Ok(Err(error)) => Err(format!("the {agent} agent's answer to {command:?}: {error}").into()),
+            Ok(Ok(None)) => {
+                Err(format!("the {agent} agent ended instead of answering {command:?}").into())
+            }
+            Ok(Err(error)) => {
+                Err(format!("the {agent} agent's answer to {command:?}: {error}").into())
+            }
             Err(_) => {
                 let message = format!(
                     "the {agent} agent did not answer {command:?} within {REPLY_DEADLINE:?}; killing it"
@@ -184,7 +214,11 @@ impl Agent {
     }
 
     fn unexpected(&self, command: &str, answer: &str) -> Box<dyn Error> {
-        format!("the {} agent answered {command:?} with {answer:?}", self.name).into()
+        format!(
+            "the {} agent answered {command:?} with {answer:?}",
+            self.name
+        )
+        .into()
     }
 }
 

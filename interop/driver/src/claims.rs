@@ -11,8 +11,8 @@ use crate::contention;
 use crate::report::Report;
 use crate::verdict::{Claim, EXPIRY, Failure, done, ensure};
 
-/// redsync, one peer, and their common servers. Each claim uses its own lock, so that a failure does not
-/// affect other claims.
+/// redsync, one peer, and their common servers. Each claim uses its own lock, so that a failure
+/// does not affect other claims.
 pub(crate) struct Fleet {
     redsync: Redsync,
     peer: Agent,
@@ -25,8 +25,16 @@ impl Fleet {
         let servers = servers(nodes);
         let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
         // Without the restart guard, because the servers have just started.
-        let redsync = Redsync::builder().restart_guard(false).urls(&urls).connect().await?;
-        Ok(Self { redsync, peer: Agent::start(peer, &urls).await?, servers })
+        let redsync = Redsync::builder()
+            .restart_guard(false)
+            .urls(&urls)
+            .connect()
+            .await?;
+        Ok(Self {
+            redsync,
+            peer: Agent::start(peer, &urls).await?,
+            servers,
+        })
     }
 
     /// The peer's library and its version.
@@ -40,12 +48,18 @@ impl Fleet {
             "while the peer holds, we are refused and its lease stays as it is",
             self.we_are_refused().await,
         );
-        report.claim("after the peer's unlock we acquire", self.we_acquire_next().await);
+        report.claim(
+            "after the peer's unlock we acquire",
+            self.we_acquire_next().await,
+        );
         report.claim(
             "while we hold, the peer is refused and our lease stays as it is",
             self.the_peer_is_refused().await,
         );
-        report.claim("after our unlock the peer acquires", self.the_peer_acquires_next().await);
+        report.claim(
+            "after our unlock the peer acquires",
+            self.the_peer_acquires_next().await,
+        );
         report.claim(
             "we extend on every node while the peer is refused",
             self.we_extend_beside_the_peer().await,
@@ -70,7 +84,10 @@ impl Fleet {
             "we adopt the peer's lease by its token, extend it and release it",
             self.we_adopt_the_peers_lease().await,
         );
-        report.claim("our readers and the peer exclude each other", self.readers_exclude_the_peer().await);
+        report.claim(
+            "our readers and the peer exclude each other",
+            self.readers_exclude_the_peer().await,
+        );
         report.claim(
             "both sides get their turns on a contended lock, and never two hold it",
             contention::check(&self.redsync, &mut self.peer).await,
@@ -105,7 +122,9 @@ impl Fleet {
         let before = self.snapshot(name);
         refused(&self.peer.lock(name, LONGER).await?)?;
         self.is_untouched(name, &before)?;
-        ensure(guard.is_valid(), || "our guard is no longer valid".to_owned())?;
+        ensure(guard.is_valid(), || {
+            "our guard is no longer valid".to_owned()
+        })?;
         Ok(guard.unlock().await?)
     }
 
@@ -115,7 +134,9 @@ impl Fleet {
         guard.unlock().await?;
         // Without a wait: a majority is free, although the last release may still be in flight.
         let asked = self.peer.lock(name, EXPIRY).await?;
-        ensure(matches!(asked, LockAnswer::Holds(_)), || "the peer was refused".to_owned())?;
+        ensure(matches!(asked, LockAnswer::Holds(_)), || {
+            "the peer was refused".to_owned()
+        })?;
         done(self.peer.unlock(name).await?)
     }
 
@@ -128,7 +149,9 @@ impl Fleet {
         refused(&asked?)?;
         self.settle().await?;
         self.is_lengthened(name, &before, LONGER)?;
-        ensure(guard.remaining() > EXPIRY, || format!("the guard has only {:?} left", guard.remaining()))?;
+        ensure(guard.remaining() > EXPIRY, || {
+            format!("the guard has only {:?} left", guard.remaining())
+        })?;
         refused(&self.peer.lock(name, EXPIRY).await?)?;
         Ok(guard.unlock().await?)
     }
@@ -170,7 +193,8 @@ impl Fleet {
     async fn the_peers_late_extend_and_unlock(&mut self) -> Claim {
         let name = "interop:the-peers-late-unlock";
         self.peer_takes(name).await?;
-        // Shortens the lease afterwards, because Go allows a node only a twentieth of the expiry to grant it.
+        // Shortens the lease afterwards, because Go allows a node only a twentieth of the expiry to
+        // grant it.
         done(self.peer.extend(name, SHORT).await?)?;
         self.is_gone("the peer's lease expires", name).await?;
         let guard = self.we_take(name, EXPIRY).await?;
@@ -191,7 +215,9 @@ impl Fleet {
         self.settle().await?;
         self.is_everywhere(name, &token)?;
         self.is_lengthened(name, &before, LONGER)?;
-        ensure(guard.is_valid(), || "the adopted guard is not valid".to_owned())?;
+        ensure(guard.is_valid(), || {
+            "the adopted guard is not valid".to_owned()
+        })?;
 
         let before = self.snapshot(name);
         guard.extend_by(2 * LONGER).await?;
@@ -209,7 +235,12 @@ impl Fleet {
         let mutex = self.mutex(name, EXPIRY).shared();
         let mut readers = Vec::new();
         for _ in 0..2 {
-            readers.push(mutex.try_lock().await?.ok_or("two readers do not hold the lock together")?);
+            readers.push(
+                mutex
+                    .try_lock()
+                    .await?
+                    .ok_or("two readers do not hold the lock together")?,
+            );
         }
         for reader in readers {
             refused(&self.peer.lock(name, EXPIRY).await?)?;
@@ -218,16 +249,23 @@ impl Fleet {
         self.is_gone("the last reader has released", name).await?;
         self.peer_takes(name).await?;
         let before = self.snapshot(name);
-        ensure(mutex.try_lock().await?.is_none(), || "we read beside the peer".to_owned())?;
+        ensure(mutex.try_lock().await?.is_none(), || {
+            "we read beside the peer".to_owned()
+        })?;
         self.settle().await?;
         self.is_untouched(name, &before)?;
         done(self.peer.unlock(name).await?)
     }
 
     async fn no_key_is_left(&self) -> Claim {
-        // A refused peer may release its minority after its answer, and so may redsync. The leases last much
-        // longer than this wait, so an expired one does not pass for a released one.
-        let left = || self.servers.iter().flat_map(RedisServer::keys).collect::<Vec<_>>();
+        // A refused peer may release its minority after its answer, and so may redsync. The leases
+        // last much longer than this wait, so an expired one does not pass for a released one.
+        let left = || {
+            self.servers
+                .iter()
+                .flat_map(RedisServer::keys)
+                .collect::<Vec<_>>()
+        };
         until("all keys are gone", || left().is_empty())
             .await
             .map_err(|failure| format!("{failure}; left: {:?}", left()).into())
@@ -244,9 +282,14 @@ impl Fleet {
         }
     }
 
-    /// redsync's lock. It allows slow nodes on a busy machine, and expires unless the test extends it.
+    /// redsync's lock. It allows slow nodes on a busy machine, and expires unless the test extends
+    /// it.
     fn mutex(&self, name: &str, expiry: Duration) -> Mutex {
-        self.redsync.mutex(name).expiry(expiry).timeout_factor(0.4).renew(false)
+        self.redsync
+            .mutex(name)
+            .expiry(expiry)
+            .timeout_factor(0.4)
+            .renew(false)
     }
 
     /// redsync takes a free lock on every node.
@@ -263,29 +306,44 @@ impl Fleet {
     async fn we_lose_to_the_peer(&mut self, name: &str) -> Result<Guard, Failure> {
         let guard = self.we_take(name, SHORT).await?;
         self.is_gone("our lease expires", name).await?;
-        ensure(!guard.is_valid(), || "our guard outlives its lease".to_owned())?;
+        ensure(!guard.is_valid(), || {
+            "our guard outlives its lease".to_owned()
+        })?;
         self.peer_takes(name).await?;
         Ok(guard)
     }
 
-    /// Waits for all nodes, because redsync returns after a majority, but the claims check every node.
+    /// Waits for all nodes, because redsync returns after a majority, but the claims check every
+    /// node.
     async fn settle(&self) -> Claim {
         let is_settled = self.redsync.drain(DEADLINE).await;
-        ensure(is_settled, || format!("redsync's background tasks still run after {DEADLINE:?}"))
+        ensure(is_settled, || {
+            format!("redsync's background tasks still run after {DEADLINE:?}")
+        })
     }
 
     /// Reads the lease `name` from every server.
     fn snapshot(&self, name: &str) -> Snapshot {
         let at = Instant::now();
-        let leases =
-            self.servers.iter().map(|server| Stored { token: server.get(name), ttl: server.pttl(name) });
-        Snapshot { at, leases: leases.collect() }
+        let leases = self.servers.iter().map(|server| Stored {
+            token: server.get(name),
+            ttl: server.pttl(name),
+        });
+        Snapshot {
+            at,
+            leases: leases.collect(),
+        }
     }
 
     fn is_everywhere(&self, name: &str, token: &str) -> Claim {
         let snapshot = self.snapshot(name);
-        let is_everywhere = snapshot.leases.iter().all(|lease| lease.token.as_deref() == Some(token));
-        ensure(is_everywhere, || format!("{token:?} should be on every node: {:?}", snapshot.leases))
+        let is_everywhere = snapshot
+            .leases
+            .iter()
+            .all(|lease| lease.token.as_deref() == Some(token));
+        ensure(is_everywhere, || {
+            format!("{token:?} should be on every node: {:?}", snapshot.leases)
+        })
     }
 
     fn is_untouched(&self, name: &str, before: &Snapshot) -> Claim {
@@ -296,14 +354,18 @@ impl Fleet {
             before.token == now.token && expected.contains(&now.ttl)
         });
         ensure(is_untouched, || {
-            format!("the leases changed within {passed} ms from {:?} to {:?}", before.leases, now.leases)
+            format!(
+                "the leases changed within {passed} ms from {:?} to {:?}",
+                before.leases, now.leases
+            )
         })
     }
 
     fn is_lengthened(&self, name: &str, before: &Snapshot, expiry: Duration) -> Claim {
         let now = self.snapshot(name);
         let most = i64::try_from(expiry.as_millis())?;
-        let least = i64::try_from(expiry.saturating_sub(before.at.elapsed()).as_millis())? - ROUNDING_MS;
+        let least =
+            i64::try_from(expiry.saturating_sub(before.at.elapsed()).as_millis())? - ROUNDING_MS;
         let is_lengthened = before
             .leases
             .iter()
@@ -318,7 +380,10 @@ impl Fleet {
     }
 
     async fn is_gone(&self, what: &str, name: &str) -> Claim {
-        until(what, || self.servers.iter().all(|server| server.get(name).is_none())).await
+        until(what, || {
+            self.servers.iter().all(|server| server.get(name).is_none())
+        })
+        .await
     }
 }
 
@@ -337,11 +402,15 @@ struct Stored {
 }
 
 fn failed(what: &str, outcome: &Outcome) -> Claim {
-    ensure(matches!(outcome, Outcome::Failed(_)), || format!("the peer {what} a lease that it had lost"))
+    ensure(matches!(outcome, Outcome::Failed(_)), || {
+        format!("the peer {what} a lease that it had lost")
+    })
 }
 
 fn refused(asked: &LockAnswer) -> Claim {
-    ensure(matches!(asked, LockAnswer::Taken), || "the peer got the lock too".to_owned())
+    ensure(matches!(asked, LockAnswer::Taken), || {
+        "the peer got the lock too".to_owned()
+    })
 }
 
 fn fails_with<T>(kinds: &[ErrorKind], result: Result<T, redsync::Error>) -> Claim {
@@ -357,7 +426,9 @@ fn fails_with<T>(kinds: &[ErrorKind], result: Result<T, redsync::Error>) -> Clai
 async fn until(what: &str, condition: impl Fn() -> bool) -> Claim {
     let end = Instant::now() + DEADLINE;
     while !condition() {
-        ensure(Instant::now() < end, || format!("not within {DEADLINE:?}: {what}"))?;
+        ensure(Instant::now() < end, || {
+            format!("not within {DEADLINE:?}: {what}")
+        })?;
         sleep(Duration::from_millis(5)).await;
     }
     Ok(())

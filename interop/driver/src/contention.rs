@@ -15,15 +15,25 @@ use crate::verdict::{Claim, EXPIRY, Failure, done, ensure};
 pub(crate) async fn check(redsync: &Redsync, peer: &mut Agent) -> Claim {
     let work = Work::default();
     let end = Instant::now() + DEADLINE;
-    let (ours, theirs) = tokio::join!(our_turns(redsync, &work, end), their_turns(peer, &work, end));
+    let (ours, theirs) = tokio::join!(
+        our_turns(redsync, &work, end),
+        their_turns(peer, &work, end)
+    );
     let overlaps = work.overlaps.get();
-    ensure(overlaps == 0, || format!("both sides held the lock at once, {overlaps} times"))?;
+    ensure(overlaps == 0, || {
+        format!("both sides held the lock at once, {overlaps} times")
+    })?;
     let (ours, theirs) = (ours?, theirs?);
     ensure(ours.had == TURNS && theirs.had == TURNS, || {
-        format!("after {DEADLINE:?} we had {} of {TURNS} turns, the peer {}", ours.had, theirs.had)
+        format!(
+            "after {DEADLINE:?} we had {} of {TURNS} turns, the peer {}",
+            ours.had, theirs.had
+        )
     })?;
     let written = work.written.get();
-    ensure(written == 2 * TURNS, || format!("{written} writes are left of {}: some were lost", 2 * TURNS))?;
+    ensure(written == 2 * TURNS, || {
+        format!("{written} writes are left of {}: some were lost", 2 * TURNS)
+    })?;
     ensure(ours.refused > 0 && theirs.refused > 0, || {
         format!(
             "there was no contention: we were refused {} times, the peer {}",
@@ -54,8 +64,13 @@ async fn our_turns(redsync: &Redsync, work: &Work, end: Instant) -> Result<Turns
             Err(error) => return Err(format!("our lock: {error}").into()),
         };
         work.turn().await;
-        ensure(guard.is_valid(), || "our guard expired within its turn".to_owned())?;
-        guard.unlock().await.map_err(|error| format!("our unlock: {error}"))?;
+        ensure(guard.is_valid(), || {
+            "our guard expired within its turn".to_owned()
+        })?;
+        guard
+            .unlock()
+            .await
+            .map_err(|error| format!("our unlock: {error}"))?;
         turns.had += 1;
         sleep(COURTESY).await;
     }

@@ -1,8 +1,10 @@
-//! The driver of the interop tests: redsync with Go's redsync, redis-py and node-redlock on the same locks.
+//! The driver of the interop tests: redsync with Go's redsync, redis-py and node-redlock on the
+//! same locks.
 //!
-//! Run `redsync-interop go=CMD python=CMD node=CMD`, with the lines that `scripts/interop-install` prints.
-//! Without arguments, it reads these lines from stdin. It runs each peer on one node and on three, and prints
-//! a line for each claim. The exit status is 0 if all claims hold, 1 if one fails, and 2 for bad arguments.
+//! Run `redsync-interop go=CMD python=CMD node=CMD`, with the lines that `scripts/interop-install`
+//! prints. Without arguments, it reads these lines from stdin. It runs each peer on one node and on
+//! three, and prints a line for each claim. The exit status is 0 if all claims hold, 1 if one
+//! fails, and 2 for bad arguments.
 //!
 //! | file | idea |
 //! |---|---|
@@ -66,7 +68,10 @@ fn peers() -> Result<Vec<Peer>, String> {
             .collect::<Result<_, _>>()
             .map_err(|error| format!("cannot read stdin: {error}"))?;
     }
-    let peers: Vec<Peer> = lines.iter().map(|line| line.parse()).collect::<Result<_, _>>()?;
+    let peers: Vec<Peer> = lines
+        .iter()
+        .map(|line| line.parse())
+        .collect::<Result<_, _>>()?;
     match peers.is_empty() {
         true => Err("no peer is named".to_owned()),
         false => Ok(peers),

@@ -1,7 +1,7 @@
 //! A service that charges each order once, however many instances run.
 //!
-//! Each order has a lock, and PostgreSQL compares its fences. One instance leads. `docs/in-a-service.md`
-//! explains the parts, and `docs/recipes.md` says how to run it.
+//! Each order has a lock, and PostgreSQL compares its fences. One instance leads.
+//! `docs/in-a-service.md` explains the parts, and `docs/recipes.md` says how to run it.
 
 use std::env;
 use std::error::Error;
@@ -23,23 +23,36 @@ use tokio_postgres::types::Type;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .init();
     let mut terminate = signal(SignalKind::terminate())?;
     let prometheus = PrometheusBuilder::new().install_recorder()?;
     tokio::spawn(drain_histograms(prometheus.clone()));
 
     // `build` does not connect, so the service starts while Redis is down.
-    let expiry = Duration::from_secs(env::var("EXPIRY_SECONDS").map_or(Ok(8), |text| text.parse())?);
-    let locks = Redsync::builder().urls(setting("REDIS_URL")?).expiry(expiry).build()?;
+    let expiry =
+        Duration::from_secs(env::var("EXPIRY_SECONDS").map_or(Ok(8), |text| text.parse())?);
+    let locks = Redsync::builder()
+        .urls(setting("REDIS_URL")?)
+        .expiry(expiry)
+        .build()?;
 
     let (database, connection) = tokio_postgres::connect(&setting("DATABASE_URL")?, NoTls).await?;
     let connection = tokio::spawn(connection);
     let (stop, stopped) = watch::channel(());
-    let service = Arc::new(Service { locks: locks.clone(), database, _stopped: stopped.clone() });
+    let service = Arc::new(Service {
+        locks: locks.clone(),
+        database,
+        _stopped: stopped.clone(),
+    });
 
     let routes = Router::new()
         .route("/orders/{order}/charges/{request}", post(answer))
-        .route("/metrics", get(move || std::future::ready(prometheus.render())))
+        .route(
+            "/metrics",
+            get(move || std::future::ready(prometheus.render())),
+        )
         .with_state(service);
     let listener = TcpListener::bind(setting("LISTEN")?).await?;
     println!("listens on {}", listener.local_addr()?);
@@ -53,7 +66,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ended = connection => Err(format!("the connection to PostgreSQL ended: {ended:?}")),
     };
 
-    // The server, each charge and the leader have a receiver, so the channel closes when all are done.
+    // The server, each charge and the leader have a receiver, so the channel closes when all are
+    // done.
     stop.send_replace(());
     stop.closed().await;
     Ok(reason?)
@@ -67,17 +81,24 @@ async fn answer(
     let charged = tokio::spawn(async move { service.charge_once(order, &request).await }).await;
     match charged {
         Ok(Ok(Ok(true))) => (StatusCode::OK, "the order is paid\n"),
-        Ok(Err(redsync::Error::Taken { .. }) | Ok(Ok(false))) => {
-            (StatusCode::CONFLICT, "another request is charging this order; this one charged nothing\n")
-        }
+        Ok(Err(redsync::Error::Taken { .. }) | Ok(Ok(false))) => (
+            StatusCode::CONFLICT,
+            "another request is charging this order; this one charged nothing\n",
+        ),
         Ok(Err(error)) if error.kind() != ErrorKind::Lost => {
             eprintln!("{error}");
-            (StatusCode::SERVICE_UNAVAILABLE, "this request charged nothing; repeat it\n")
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this request charged nothing; repeat it\n",
+            )
         }
         // The charge may be written, or still on its way. A repeated request reads which it is.
         unknown => {
             eprintln!("order {order}: {unknown:?}");
-            (StatusCode::INTERNAL_SERVER_ERROR, "the outcome is unknown; repeat the request\n")
+            (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the outcome is unknown; repeat the request\n",
+            )
         }
     }
 }
@@ -110,7 +131,9 @@ type Charged = Result<bool, tokio_postgres::Error>;
 impl Service {
     async fn charge_once(&self, order: i64, request: &str) -> Result<Charged, redsync::Error> {
         let mutex = self.locks.mutex(format!("lock:orders:{order}"));
-        let mutex = mutex.wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
+        let mutex = mutex
+            .wait(Duration::from_secs(2))
+            .max_hold(Duration::from_secs(60));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
         mutex.run(|fence| self.charge(order, request, fence)).await
@@ -123,13 +146,21 @@ impl Service {
         }
         // Stands for your work between the read and the write, such as finding the price.
         sleep(Duration::from_millis(20)).await;
-        // One statement compares the fence and writes. No row means that a later holder has read the order.
+        // One statement compares the fence and writes. No row means that a later holder has read
+        // the order.
         let write =
             "WITH admitted AS (UPDATE orders SET paid = true WHERE id = $1 AND fence <= $2 RETURNING id)
                      INSERT INTO charges SELECT id, $3 FROM admitted RETURNING order_id";
         let rows = self
             .database
-            .query_typed(write, &[(&order, Type::INT8), (&fence, Type::INT8), (&request, Type::TEXT)])
+            .query_typed(
+                write,
+                &[
+                    (&order, Type::INT8),
+                    (&fence, Type::INT8),
+                    (&request, Type::TEXT),
+                ],
+            )
             .await?;
         Ok(!rows.is_empty())
     }
@@ -138,7 +169,10 @@ impl Service {
     async fn raise_fence(&self, order: i64, fence: i64) -> Result<bool, tokio_postgres::Error> {
         let read = "INSERT INTO orders (id, fence) VALUES ($1, $2)
                     ON CONFLICT (id) DO UPDATE SET fence = greatest(orders.fence, $2) RETURNING paid";
-        self.database.query_one(read, &[&order, &fence]).await?.try_get(0)
+        self.database
+            .query_one(read, &[&order, &fence])
+            .await?
+            .try_get(0)
     }
 }
 

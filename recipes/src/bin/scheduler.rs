@@ -13,11 +13,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt::init();
     let mut terminate = signal(SignalKind::terminate())?;
     let locks =
-        Redsync::connect(env::var("REDIS_URL").map_err(|error| format!("REDIS_URL: {error}"))?).await?;
+        Redsync::connect(env::var("REDIS_URL").map_err(|error| format!("REDIS_URL: {error}"))?)
+            .await?;
     let schedule = env::var("SCHEDULE").unwrap_or_else(|_| "@hourly".into());
 
     // At SIGTERM, a report that is being made still finishes.
-    locks.once_at("lock:report", schedule).repeat(terminate.recv(), make_report).await?;
+    locks
+        .once_at("lock:report", schedule)
+        .repeat(terminate.recv(), make_report)
+        .await?;
     Ok(())
 }
 

@@ -44,8 +44,13 @@ impl Client {
     ) -> Result<Self, Box<dyn Error>> {
         let client = match scenario.library {
             Library::Redsync => {
-                let mut builder = Redsync::builder().urls(urls).confirm_grants(scenario.confirms_grants);
-                if matches!(scenario.store, Store::Redis | Store::Cautious | Store::Durable) {
+                let mut builder = Redsync::builder()
+                    .urls(urls)
+                    .confirm_grants(scenario.confirms_grants);
+                if matches!(
+                    scenario.store,
+                    Store::Redis | Store::Cautious | Store::Durable
+                ) {
                     // The guard would delay each cell, because its servers have just started.
                     builder = builder.restart_guard(false);
                 }
@@ -63,8 +68,13 @@ impl Client {
 
         // One of the two calls has to wait. The limit outlasts a restart guard.
         let name = format!("warm-up:{}", rand::random::<u64>());
-        let request = Request { name: &name, is_reader: false, limit: Some(Duration::from_secs(60)) };
-        let calls = (0..2).map(|_| client.run(request, slowdown, async { sleep(WARM_UP * slowdown).await }));
+        let request = Request {
+            name: &name,
+            is_reader: false,
+            limit: Some(Duration::from_secs(60)),
+        };
+        let calls = (0..2)
+            .map(|_| client.run(request, slowdown, async { sleep(WARM_UP * slowdown).await }));
         for result in join_all(calls).await {
             match result {
                 Ok(()) => {}
@@ -82,7 +92,11 @@ impl Client {
         slowdown: u32,
         work: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
-        let Request { name, is_reader, limit } = request;
+        let Request {
+            name,
+            is_reader,
+            limit,
+        } = request;
         let deadline = limit.map(|limit| Instant::now() + limit);
 
         match self {
@@ -91,7 +105,11 @@ impl Client {
                 let result = match scenario.primitive {
                     Primitive::Mutex => redsync.mutex(name).wait(wait).run(work).await,
                     Primitive::Semaphore => {
-                        redsync.semaphore(name, scenario.slots()).wait(wait).run(work).await
+                        redsync
+                            .semaphore(name, scenario.slots())
+                            .wait(wait)
+                            .run(work)
+                            .await
                     }
                     Primitive::ReadWrite => {
                         let lock = redsync.rw_mutex(name);
@@ -164,16 +182,28 @@ impl SetNx {
         let mut connections = Vec::new();
         for url in urls {
             let client = redis::Client::open(url.as_str())?;
-            let tcp = client.get_connection_info().tcp_settings().clone().set_nodelay(true);
+            let tcp = client
+                .get_connection_info()
+                .tcp_settings()
+                .clone()
+                .set_nodelay(true);
             let info = client.get_connection_info().clone().set_tcp_settings(tcp);
-            connections.push(redis::Client::open(info)?.get_multiplexed_async_connection().await?);
+            connections.push(
+                redis::Client::open(info)?
+                    .get_multiplexed_async_connection()
+                    .await?,
+            );
         }
         Ok(Self { connections })
     }
 
     async fn try_lock(&self, name: &str, token: u64) -> Result<bool, Failure> {
         let mut set = redis::cmd("SET");
-        set.arg(name).arg(token).arg("NX").arg("EX").arg(EXPIRY.as_secs());
+        set.arg(name)
+            .arg(token)
+            .arg("NX")
+            .arg("EX")
+            .arg(EXPIRY.as_secs());
 
         let grants = self.broadcast(&set).await?;
         if grants > self.connections.len() / 2 {
@@ -187,7 +217,8 @@ impl SetNx {
     }
 
     async fn unlock(&self, name: &str, token: u64) -> Result<(), Failure> {
-        self.broadcast(redis::cmd("EVAL").arg(RELEASE).arg(1).arg(name).arg(token)).await?;
+        self.broadcast(redis::cmd("EVAL").arg(RELEASE).arg(1).arg(name).arg(token))
+            .await?;
         Ok(())
     }
 
@@ -207,7 +238,8 @@ impl SetNx {
     }
 }
 
-const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end";
+const RELEASE: &str =
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end";
 
 /// How long a call of the warm-up holds its lock: long enough for the other call to join the queue.
 const WARM_UP: Duration = Duration::from_millis(50);

@@ -32,7 +32,13 @@ impl Crowd {
         let connecting = (0..scenario.clients).map(|_| Client::connect(scenario, &urls, slowdown));
         let clients = try_join_all(connecting).await?.into();
 
-        Ok(Self { scenario, urls: urls.into(), slowdown, clients, holders: Arc::default() })
+        Ok(Self {
+            scenario,
+            urls: urls.into(),
+            slowdown,
+            clients,
+            holders: Arc::default(),
+        })
     }
 
     /// Measures the calls per second that redsync serves to eight callers that never give up.
@@ -64,7 +70,9 @@ impl Crowd {
         if let Some(error) = calls.errors().next() {
             return Err(format!("a call failed without overload: {error}").into());
         }
-        calls.steady_rate(scenario.slots()).ok_or_else(|| "too few calls were served".into())
+        calls
+            .steady_rate(scenario.slots())
+            .ok_or_else(|| "too few calls were served".into())
     }
 
     /// Starts `rate` calls a second for `length`, and waits until all of them have returned.
@@ -131,10 +139,13 @@ impl Crowd {
         };
 
         match result {
-            Ok(()) => Call::Served { began: began.get().copied().unwrap_or_default() },
-            Err(failure) => {
-                Call::Failed { failure, lateness: Instant::now().checked_duration_since(deadline) }
-            }
+            Ok(()) => Call::Served {
+                began: began.get().copied().unwrap_or_default(),
+            },
+            Err(failure) => Call::Failed {
+                failure,
+                lateness: Instant::now().checked_duration_since(deadline),
+            },
         }
     }
 
@@ -168,14 +179,21 @@ impl Calls {
 
     /// The number of calls that failed before their limit.
     pub(super) fn early_failures(&self) -> usize {
-        self.0.iter().filter(|call| matches!(call, Call::Failed { lateness: None, .. })).count()
+        self.0
+            .iter()
+            .filter(|call| matches!(call, Call::Failed { lateness: None, .. }))
+            .count()
     }
 
     /// The time after their limit within which 99 % of the failed calls returned.
     pub(super) fn lateness_p99(&self) -> Option<Duration> {
         let mut times = Vec::new();
         for call in &self.0 {
-            if let Call::Failed { lateness: Some(lateness), .. } = call {
+            if let Call::Failed {
+                lateness: Some(lateness),
+                ..
+            } = call
+            {
                 times.push(*lateness);
             }
         }
@@ -187,7 +205,10 @@ impl Calls {
     /// The messages of the calls that failed for another reason than a busy lock.
     pub(super) fn errors(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|call| match call {
-            Call::Failed { failure: Failure::Error(error), .. } => Some(error.as_str()),
+            Call::Failed {
+                failure: Failure::Error(error),
+                ..
+            } => Some(error.as_str()),
             _ => None,
         })
     }
@@ -236,7 +257,10 @@ impl Holders {
         }
 
         counts.most = counts.most.max(counts.others + counts.readers.min(1));
-        Holder { holders: self, is_reader }
+        Holder {
+            holders: self,
+            is_reader,
+        }
     }
 
     fn counts(&self) -> MutexGuard<'_, HolderCounts> {
@@ -285,7 +309,9 @@ mod tests {
     #[test]
     fn slots_that_start_together_do_not_distort_the_rate() {
         let seconds = [0, 0, 0, 1, 1, 1, 2, 2, 2, 3, 3];
-        let calls = seconds.map(|second| Call::Served { began: Duration::from_secs(second) });
+        let calls = seconds.map(|second| Call::Served {
+            began: Duration::from_secs(second),
+        });
 
         assert_eq!(Calls(calls.into()).steady_rate(3), Some(3.0));
     }

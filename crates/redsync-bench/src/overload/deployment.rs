@@ -13,7 +13,11 @@ use crate::relay::Relay;
 /// Only independent servers have a relay. Sentinels and clusters tell their clients the servers'
 /// real addresses.
 pub(super) enum Deployment {
-    Independent { relay: Relay, servers: Vec<RedisServer>, query: &'static str },
+    Independent {
+        relay: Relay,
+        servers: Vec<RedisServer>,
+        query: &'static str,
+    },
     Sentinel(Sentinels),
     Cluster(Cluster),
     Sqlite(TempDir),
@@ -24,7 +28,11 @@ impl Deployment {
     pub(super) fn start(scenario: Scenario, slowdown: u32) -> Result<Self, Box<dyn Error>> {
         let independent = |servers: Vec<RedisServer>, query| {
             let relay = Relay::start(&servers, ROUND_TRIP_MILLIS * u64::from(slowdown))?;
-            Ok(Self::Independent { relay, servers, query })
+            Ok(Self::Independent {
+                relay,
+                servers,
+                query,
+            })
         };
 
         match scenario.store {
@@ -43,13 +51,18 @@ impl Deployment {
     /// The URL of each node.
     pub(super) fn urls(&self) -> Vec<String> {
         match self {
-            Self::Independent { relay, query, .. } => {
-                relay.addresses().iter().map(|address| format!("redis://{address}{query}")).collect()
-            }
+            Self::Independent { relay, query, .. } => relay
+                .addresses()
+                .iter()
+                .map(|address| format!("redis://{address}{query}"))
+                .collect(),
             Self::Sentinel(sentinels) => vec![sentinels.url("mymaster")],
             Self::Cluster(cluster) => vec![cluster.url()],
             Self::Sqlite(directory) => {
-                vec![format!("sqlite://{}", directory.path().join("locks.db").display())]
+                vec![format!(
+                    "sqlite://{}",
+                    directory.path().join("locks.db").display()
+                )]
             }
         }
     }

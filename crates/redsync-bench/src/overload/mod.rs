@@ -50,7 +50,11 @@ pub(crate) struct Options {
 #[derive(Debug, Args)]
 pub(crate) struct CurveOptions {
     /// The rows to measure, as for `overload`
-    #[arg(long, value_delimiter = ',', default_value = "wait/1/1,rslock/1/1,set-nx/1/1")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "wait/1/1,rslock/1/1,set-nx/1/1"
+    )]
     rows: Vec<String>,
     /// The offered loads, as multiples of the capacity
     #[arg(long, value_delimiter = ',', value_parser = parse_load, default_value = "0.5,1,2,5,10,20")]
@@ -86,7 +90,10 @@ pub(crate) async fn table(options: &Options, report: &mut Report) -> Result<(), 
 
     let scenarios = scenario::select(&options.rows)?;
     let loads = list(&options.loads, f64::to_string);
-    report.begin("overload", &format!("goodput of one lock at {loads} times its capacity"))?;
+    report.begin(
+        "overload",
+        &format!("goodput of one lock at {loads} times its capacity"),
+    )?;
 
     let mut cells = Vec::new();
     for &scenario in &scenarios {
@@ -116,9 +123,15 @@ pub(crate) async fn table(options: &Options, report: &mut Report) -> Result<(), 
 }
 
 /// Prints a row for each load and scenario, which `plot` draws.
-pub(crate) async fn curve(options: &CurveOptions, report: &mut Report) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn curve(
+    options: &CurveOptions,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
     let scenarios = scenario::select(&options.rows)?;
-    report.begin("overload-curve", "goodput of one lock against the offered load")?;
+    report.begin(
+        "overload-curve",
+        "goodput of one lock against the offered load",
+    )?;
 
     let mut cells = Vec::new();
     for &load in &options.loads {
@@ -156,19 +169,35 @@ fn check_columns(cells: &[Figures]) -> [(&'static str, Value); 4] {
     let lateness = calls().filter_map(Calls::lateness_p99).max();
 
     [
-        ("most_holders", json!(cells.iter().map(|figures| figures.most_holders).max())),
-        ("failed_early", json!(calls().map(Calls::early_failures).sum::<usize>())),
-        ("late_p99_ms", json!(lateness.map(|lateness| lateness.as_millis()))),
-        ("errors", json!(calls().map(|calls| calls.errors().count()).sum::<usize>())),
+        (
+            "most_holders",
+            json!(cells.iter().map(|figures| figures.most_holders).max()),
+        ),
+        (
+            "failed_early",
+            json!(calls().map(Calls::early_failures).sum::<usize>()),
+        ),
+        (
+            "late_p99_ms",
+            json!(lateness.map(|lateness| lateness.as_millis())),
+        ),
+        (
+            "errors",
+            json!(calls().map(|calls| calls.errors().count()).sum::<usize>()),
+        ),
     ]
 }
 
 /// Measures several cells at the same time, and returns their figures in the order of `cells`.
-fn measure_cells(cells: Vec<Cell>, options: CellOptions) -> impl Stream<Item = Result<Figures, String>> {
+fn measure_cells(
+    cells: Vec<Cell>,
+    options: CellOptions,
+) -> impl Stream<Item = Result<Figures, String>> {
     let measure = move |(index, cell): (usize, Cell)| async move {
         // The testkit blocks while it starts servers, which must not delay the other cells.
         let thread = tokio::task::spawn_blocking(move || {
-            cell.measure(options.seconds).map_err(|error| error.to_string())
+            cell.measure(options.seconds)
+                .map_err(|error| error.to_string())
         });
         let figures = thread.await.unwrap_or_else(|panic| Err(panic.to_string()));
         (index, figures.map_err(|error| format!("{cell}: {error}")))
@@ -177,11 +206,17 @@ fn measure_cells(cells: Vec<Cell>, options: CellOptions) -> impl Stream<Item = R
     // With `buffered`, a long cell would keep the next ones from starting.
     let mut finished: Vec<_> = cells.iter().map(|_| None).collect();
     let mut next = 0;
-    let unordered = stream::iter(cells).enumerate().map(measure).buffer_unordered(options.jobs.get());
+    let unordered = stream::iter(cells)
+        .enumerate()
+        .map(measure)
+        .buffer_unordered(options.jobs.get());
     unordered.flat_map(move |(index, figures)| {
         finished[index] = Some(figures);
 
-        let in_order: Vec<_> = finished[next..].iter_mut().map_while(Option::take).collect();
+        let in_order: Vec<_> = finished[next..]
+            .iter_mut()
+            .map_while(Option::take)
+            .collect();
         next += in_order.len();
         stream::iter(in_order)
     })

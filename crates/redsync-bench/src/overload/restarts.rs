@@ -37,12 +37,24 @@ pub(crate) struct Options {
 /// Prints the goodput of each ten seconds, and then the totals.
 pub(crate) async fn measure(options: Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let mut scenario = Scenario::WAIT.on(3, 4);
-    scenario.store = if options.restart_guard { Store::RestartGuarded } else { Store::Durable };
-    report.begin("overload-restarts", "goodput of one lock while one of three servers restarts")?;
+    scenario.store = if options.restart_guard {
+        Store::RestartGuarded
+    } else {
+        Store::Durable
+    };
+    report.begin(
+        "overload-restarts",
+        "goodput of one lock while one of three servers restarts",
+    )?;
 
     // The testkit blocks while it starts servers.
     let running = move || run(scenario, options).map_err(|error| error.to_string());
-    let Run { capacity, calls, restarts, most_holders } = tokio::task::spawn_blocking(running).await??;
+    let Run {
+        capacity,
+        calls,
+        restarts,
+        most_holders,
+    } = tokio::task::spawn_blocking(running).await??;
 
     for from in (0..options.seconds).step_by(10) {
         let to = options.seconds.min(from + 10);
@@ -50,8 +62,14 @@ pub(crate) async fn measure(options: Options, report: &mut Report) -> Result<(),
         report.row(&[
             ("from_s", json!(from)),
             ("to_s", json!(to)),
-            ("restarts", json!(restarts.iter().filter(|&at| window.contains(at)).count())),
-            ("goodput_percent", json!(100.0 * calls.goodput(window) / capacity)),
+            (
+                "restarts",
+                json!(restarts.iter().filter(|&at| window.contains(at)).count()),
+            ),
+            (
+                "goodput_percent",
+                json!(100.0 * calls.goodput(window) / capacity),
+            ),
         ])?;
     }
 
@@ -97,12 +115,21 @@ fn run(scenario: Scenario, options: Options) -> Result<Run, Box<dyn Error>> {
 
         drop(stop);
         let restarts = restarter.join().map_err(|_| "a server did not restart")?;
-        Ok(Run { capacity, calls: calls?, restarts, most_holders: crowd.most_holders() })
+        Ok(Run {
+            capacity,
+            calls: calls?,
+            restarts,
+            most_holders: crowd.most_holders(),
+        })
     })
 }
 
 /// Restarts one server after the other until `stopped` is closed. Returns the times of the kills.
-fn restart_in_turn(servers: &[RedisServer], every: Duration, stopped: &Receiver<()>) -> Vec<Duration> {
+fn restart_in_turn(
+    servers: &[RedisServer],
+    every: Duration,
+    stopped: &Receiver<()>,
+) -> Vec<Duration> {
     let start = Instant::now();
     let mut next = every / 2;
     let mut restarts = Vec::new();

@@ -79,7 +79,11 @@ impl Scenario {
     };
 
     pub(super) const fn on(self, nodes: usize, clients: usize) -> Self {
-        Self { nodes, clients, ..self }
+        Self {
+            nodes,
+            clients,
+            ..self
+        }
     }
 
     /// The name in a chart.
@@ -93,18 +97,28 @@ impl Scenario {
 
     /// How long a caller holds the lock.
     pub(super) fn work(self) -> Duration {
-        Duration::from_millis(if self.primitive == Primitive::Semaphore { 90 } else { 15 })
+        Duration::from_millis(if self.primitive == Primitive::Semaphore {
+            90
+        } else {
+            15
+        })
     }
 
     /// How many callers may work at the same time. All readers together count as one.
     pub(super) fn slots(self) -> u32 {
-        if self.primitive == Primitive::Semaphore { 3 } else { 1 }
+        if self.primitive == Primitive::Semaphore {
+            3
+        } else {
+            1
+        }
     }
 
     /// Fails if more callers have worked at the same time than the lock allows.
     pub(super) fn check_holders(self, holders: u32) -> Result<(), String> {
         if holders > self.slots() {
-            return Err(format!("{self}: {holders} callers held the lock at the same time"));
+            return Err(format!(
+                "{self}: {holders} callers held the lock at the same time"
+            ));
         }
         Ok(())
     }
@@ -127,11 +141,17 @@ pub(super) fn select(filters: &[String]) -> Result<Vec<Scenario>, String> {
     for filter in filters {
         let count = selected.len();
         for (group, scenarios) in groups() {
-            selected.extend(scenarios.into_iter().filter(|row| filter == group || row.matches(filter)));
+            selected.extend(
+                scenarios
+                    .into_iter()
+                    .filter(|row| filter == group || row.matches(filter)),
+            );
         }
 
         if selected.len() == count {
-            return Err(format!("there is no row {filter}; `overload --list` prints the names"));
+            return Err(format!(
+                "there is no row {filter}; `overload --list` prints the names"
+            ));
         }
     }
     Ok(selected)
@@ -156,21 +176,73 @@ fn groups() -> [(&'static str, Vec<Scenario>); 2] {
     let table = [
         [wait, wait.on(3, 1)],
         [wait.on(1, 4), wait.on(3, 4)],
-        small_and_large(Scenario { name: "timeout-lock", limit: Limit::TimeoutAroundLock, ..wait }),
-        small_and_large(Scenario { name: "timeout-run", limit: Limit::TimeoutAroundRun, ..wait }),
-        small_and_large(Scenario { name: "wait-and-timeout", limit: Limit::LongWaitAndTimeout, ..wait }),
-        small_and_large(Scenario { name: "semaphore", primitive: Primitive::Semaphore, ..wait }),
-        small_and_large(Scenario { name: "read-write", primitive: Primitive::ReadWrite, ..wait }),
-        small_and_large(Scenario { name: "rslock", library: Library::Rslock, ..wait }),
-        small_and_large(Scenario { name: "set-nx", library: Library::SetNx, ..wait }),
+        small_and_large(Scenario {
+            name: "timeout-lock",
+            limit: Limit::TimeoutAroundLock,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "timeout-run",
+            limit: Limit::TimeoutAroundRun,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "wait-and-timeout",
+            limit: Limit::LongWaitAndTimeout,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "semaphore",
+            primitive: Primitive::Semaphore,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "read-write",
+            primitive: Primitive::ReadWrite,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "rslock",
+            library: Library::Rslock,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "set-nx",
+            library: Library::SetNx,
+            ..wait
+        }),
     ];
     let extra = [
-        small_and_large(Scenario { name: "lock-all", primitive: Primitive::TwoNames, ..wait }),
-        small_and_large(Scenario { name: "confirm-grants", confirms_grants: true, ..wait }),
-        small_and_large(Scenario { name: "cautious", store: Store::Cautious, ..wait }),
-        one_node(Scenario { name: "sentinel", store: Store::Sentinel, ..wait }),
-        one_node(Scenario { name: "cluster", store: Store::Cluster, ..wait }),
-        one_node(Scenario { name: "sqlite", store: Store::Sqlite, ..wait }),
+        small_and_large(Scenario {
+            name: "lock-all",
+            primitive: Primitive::TwoNames,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "confirm-grants",
+            confirms_grants: true,
+            ..wait
+        }),
+        small_and_large(Scenario {
+            name: "cautious",
+            store: Store::Cautious,
+            ..wait
+        }),
+        one_node(Scenario {
+            name: "sentinel",
+            store: Store::Sentinel,
+            ..wait
+        }),
+        one_node(Scenario {
+            name: "cluster",
+            store: Store::Cluster,
+            ..wait
+        }),
+        one_node(Scenario {
+            name: "sqlite",
+            store: Store::Sqlite,
+            ..wait
+        }),
     ];
     [("table", table.concat()), ("extra", extra.concat())]
 }
@@ -186,7 +258,10 @@ mod tests {
             selected.iter().map(Scenario::to_string).collect::<Vec<_>>()
         };
 
-        assert_eq!(names("wait"), ["wait/1/1", "wait/3/1", "wait/1/4", "wait/3/4"]);
+        assert_eq!(
+            names("wait"),
+            ["wait/1/1", "wait/3/1", "wait/1/4", "wait/3/4"]
+        );
         assert_eq!(names("wait/3"), ["wait/3/1", "wait/3/4"]);
         assert_eq!(names("sqlite/1/4"), ["sqlite/1/4"]);
         assert!(names("wai").is_empty());

@@ -1,5 +1,5 @@
-//! The screens of `-h` and `--help`: the usage, a line for each option, and common pitfalls. `-h` leaves out
-//! the rare options.
+//! The screens of `-h` and `--help`: the usage, a line for each option, and common pitfalls. `-h`
+//! leaves out the rare options.
 
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -13,7 +13,12 @@ use crate::help::{DURATIONS, ENVIRONMENT, Example, LOCK, ONCE, RUN, Table};
 /// Returns a definition of the command line that prints the help that `words` ask for.
 pub(super) fn for_words(words: &[OsString]) -> Command {
     let is_long = words.iter().any(|word| word == "--help" || word == "help");
-    let mut end = format!("Examples:\n{}{}\n{}", example(&ONCE), example(&RUN), paragraph(NO_NODES, ""));
+    let mut end = format!(
+        "Examples:\n{}{}\n{}",
+        example(&ONCE),
+        example(&RUN),
+        paragraph(NO_NODES, "")
+    );
     if is_long {
         let variables: Vec<&str> = ENVIRONMENT.iter().map(|(names, _)| *names).collect();
         let (codes, variables) = (table(exit::CODES), paragraph(&variables.join(", "), "  "));
@@ -34,30 +39,45 @@ pub(super) fn for_words(words: &[OsString]) -> Command {
 }
 
 fn screen(mut command: Command, end: &str, is_long: bool) -> Command {
-    let grouped = GROUPS.iter().flat_map(|(heading, ids)| ids.iter().map(move |id| (*heading, *id)));
+    let grouped = GROUPS
+        .iter()
+        .flat_map(|(heading, ids)| ids.iter().map(move |id| (*heading, *id)));
     for (order, (heading, id)) in grouped.enumerate() {
         if command.get_arguments().any(|option| option.get_id() == id) {
-            command = command.mut_arg(id, |option| option.help_heading(heading).display_order(order));
+            command = command.mut_arg(id, |option| {
+                option.help_heading(heading).display_order(order)
+            });
         }
     }
     let in_one_line = |option: Arg| {
-        let is_hidden = option.is_hide_set() || !is_long && RARE.contains(&option.get_id().as_str());
+        let is_hidden =
+            option.is_hide_set() || !is_long && RARE.contains(&option.get_id().as_str());
         // Values with a help of their own would make clap spread each option over several lines.
         let has_long_values = option.get_id() == "on_lost";
         let option = option.long_help(None).hide(is_hidden);
-        if has_long_values { option.hide_possible_values(true) } else { option }
+        if has_long_values {
+            option.hide_possible_values(true)
+        } else {
+            option
+        }
     };
     let more = if is_long { "" } else { "More: --help. " };
     command
         .mut_args(in_one_line)
         .long_about(None)
         .help_template("{usage-heading} {usage}\n{about}\n\n{all-args}{after-help}")
-        .after_help(format!("{end}{DURATIONS}\n{more}Details: `man redsync`, or `redsync man | man -l -`."))
+        .after_help(format!(
+            "{end}{DURATIONS}\n{more}Details: `man redsync`, or `redsync man | man -l -`."
+        ))
 }
 
 fn example(example: &Example) -> String {
     let lines = example.script.lines().map(|line| format!("  {line}\n"));
-    format!("{}{}", paragraph(example.purpose, "  # "), lines.collect::<String>())
+    format!(
+        "{}{}",
+        paragraph(example.purpose, "  # "),
+        lines.collect::<String>()
+    )
 }
 
 /// Puts the meanings into the second column. A long word gets a line of its own.
@@ -99,18 +119,45 @@ const MARGIN: &str = "         ";
 /// Headings, and the options under them.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Waiting", &["no_wait", "wait", "conflict_exit_code"]),
-    ("Kind of lock", &["shared", "exclusive", "and", "slots", "permits"]),
+    (
+        "Kind of lock",
+        &["shared", "exclusive", "and", "slots", "permits"],
+    ),
     (
         "Holding",
-        &["expiry", "max_hold", "at_least", "owner", "payload", "no_fence", "barging", "timeout_factor"],
+        &[
+            "expiry",
+            "max_hold",
+            "at_least",
+            "owner",
+            "payload",
+            "no_fence",
+            "barging",
+            "timeout_factor",
+        ],
     ),
     (
         "Signals, and losing the lock",
-        &["signal_command_only", "on_lost", "warn_signal", "ask_signal", "lock_delay"],
+        &[
+            "signal_command_only",
+            "on_lost",
+            "warn_signal",
+            "ask_signal",
+            "lock_delay",
+        ],
     ),
     (
         "Nodes and output",
-        &["nodes", "machine", "prefix", "restart_guard", "max_expiry", "json", "quiet", "verbose"],
+        &[
+            "nodes",
+            "machine",
+            "prefix",
+            "restart_guard",
+            "max_expiry",
+            "json",
+            "quiet",
+            "verbose",
+        ],
     ),
 ];
 
@@ -129,8 +176,7 @@ const RARE: &[&str] = &[
 const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, a lock covers this user on this machine only. cron \
                         does not pass REDSYNC_NODES on: use the file.";
 
-const NO_QUORUM: &str =
-    "Without --wait or --try, redsync retries a dead quorum for one expiry: with --expiry 1h, for an hour.";
+const NO_QUORUM: &str = "Without --wait or --try, redsync retries a dead quorum for one expiry: with --expiry 1h, for an hour.";
 
 const UNDER_LOCK: &str = "The command gets REDSYNC_FENCE. redsync renews the lock; if that fails, it ends the command and exits \
                           with 74. A taken lock is 75, no quorum 69.";

@@ -17,7 +17,9 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
         }
     }
     match command {
-        Command::Run(run) | Command::Lead(LeadArgs { run, .. }) | Command::Once(OnceArgs { run, .. }) => {
+        Command::Run(run)
+        | Command::Lead(LeadArgs { run, .. })
+        | Command::Once(OnceArgs { run, .. }) => {
             slots(run)?;
             max_hold(run.max_hold, run.at_least, &run.acquire)
         }
@@ -32,7 +34,9 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
 }
 
 fn slots(run: &RunArgs) -> Result<(), Error> {
-    let Some(slots) = run.slots else { return Ok(()) };
+    let Some(slots) = run.slots else {
+        return Ok(());
+    };
     let last = Slots::new(slots)?.number() - 1;
     LockName::new(&run.name)?.slot(last)?;
     Ok(())
@@ -49,9 +53,9 @@ fn max_hold(
         (Some(max_hold), _) if max_hold < expiry => Err(Failure::usage(format!(
             "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
         ))),
-        (Some(max_hold), Some(at_least)) if max_hold < at_least => {
-            Err(Failure::usage(format!("--max-hold {max_hold:?} is shorter than --at-least {at_least:?}")))
-        }
+        (Some(max_hold), Some(at_least)) if max_hold < at_least => Err(Failure::usage(format!(
+            "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}"
+        ))),
         _ => Ok(()),
     }
 }

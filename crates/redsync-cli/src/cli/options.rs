@@ -19,44 +19,51 @@ use crate::text::{duration, messages};
 pub(crate) struct Global {
     /// A node, such as redis://HOST; repeat it for each node
     ///
-    /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,HOST/NAME
-    /// or sqlite:///PATH. Use the same nodes on all machines: 1, 3 or 5 as a rule, and 256 at most.
+    /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH,
+    /// redis+sentinel://HOST,HOST/NAME or sqlite:///PATH. Use the same nodes on all machines: 1, 3
+    /// or 5 as a rule, and 256 at most.
     ///
-    /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group, mode=0666
-    /// with all users. Its path stands as it is: write a blank, not %20.
+    /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group,
+    /// mode=0666 with all users. Its path stands as it is: write a blank, not %20.
     ///
-    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES hide it.
-    /// Percent-encode special characters in a password: a comma is %2C, an @ is %40.
+    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES
+    /// hide it. Percent-encode special characters in a password: a comma is %2C, an @ is %40.
     #[arg(long = "node", value_name = "URL", global = true)]
     pub(crate) nodes: Vec<String>,
     /// Lock for all users of this machine, without nodes
     ///
-    /// Without nodes and without --machine, a lock excludes only processes of the same user on this machine.
-    /// With --machine, the store is /run/lock/redsync (on macOS: /var/tmp/redsync), and every user can take
-    /// and release its locks. REDSYNC_MACHINE=1 does the same. --node and --machine exclude each other. Both
-    /// override the environment and /etc/redsync/nodes.
+    /// Without nodes and without --machine, a lock excludes only processes of the same user on this
+    /// machine. With --machine, the store is /run/lock/redsync (on macOS: /var/tmp/redsync), and
+    /// every user can take and release its locks. REDSYNC_MACHINE=1 does the same. --node and
+    /// --machine exclude each other. Both override the environment and /etc/redsync/nodes.
     #[arg(long, global = true)]
     pub(crate) machine: bool,
     /// Begin the key of each lock with TEXT, such as lock:
     ///
-    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several environments
-    /// apart on one server. Names, patterns and leases are always without it, so pass the same prefix to
-    /// every command. `ls` shows only the locks within it.
+    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several
+    /// environments apart on one server. Names, patterns and leases are always without it, so pass
+    /// the same prefix to every command. `ls` shows only the locks within it.
     #[arg(long, value_name = "TEXT", global = true)]
     pub(crate) prefix: Option<String>,
     /// Ignore the votes of restarted nodes [default: on with several nodes]
     ///
-    /// A restarted node may have forgotten the holder. Its vote does not count until it has been up for about
-    /// a second longer than the lock's expiry, or than --at-least. After all nodes start together, the first
-    /// lock therefore takes as long. Use `off` only for servers that keep every write through a restart
-    /// (appendfsync always).
-    #[arg(long, value_name = "on|off", value_enum, hide_possible_values = true, global = true)]
+    /// A restarted node may have forgotten the holder. Its vote does not count until it has been up
+    /// for about a second longer than the lock's expiry, or than --at-least. After all nodes start
+    /// together, the first lock therefore takes as long. Use `off` only for servers that keep every
+    /// write through a restart (appendfsync always).
+    #[arg(
+        long,
+        value_name = "on|off",
+        value_enum,
+        hide_possible_values = true,
+        global = true
+    )]
     pub(crate) restart_guard: Option<Switch>,
     /// The longest expiry of any client [default: 10s with failovers]
     ///
-    /// After a failover, the new server may have forgotten the holder. Its vote does not count for this long.
-    /// Set the same value on all machines. A longer --expiry is refused. Independent servers have no such
-    /// limit unless you set one.
+    /// After a failover, the new server may have forgotten the holder. Its vote does not count for
+    /// this long. Set the same value on all machines. A longer --expiry is refused. Independent
+    /// servers have no such limit unless you set one.
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
     pub(crate) max_expiry: Option<Duration>,
     /// Print results on stdout and errors on stderr as JSON
@@ -64,8 +71,8 @@ pub(crate) struct Global {
     pub(crate) json: bool,
     /// Print only errors and warnings
     ///
-    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server that evicts
-    /// keys, the first time, and again when it changes.
+    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server
+    /// that evicts keys, the first time, and again when it changes.
     #[arg(long, short, global = true)]
     pub(crate) quiet: bool,
     /// Also print the nodes, and the holder during a wait
@@ -76,7 +83,11 @@ pub(crate) struct Global {
 impl Global {
     /// Returns how to print results and messages.
     pub(crate) const fn report(&self) -> Report {
-        Report { json: self.json, quiet: self.quiet, verbose: self.verbose }
+        Report {
+            json: self.json,
+            quiet: self.quiet,
+            verbose: self.verbose,
+        }
     }
 }
 
@@ -89,26 +100,27 @@ pub(crate) struct RunArgs {
     pub(crate) name: String,
     /// Hold the lock NAME too; repeat the option for each further lock
     ///
-    /// The command starts when redsync has all locks, and loses all if it loses one. The order of the names
-    /// does not matter: commands that name their locks in this way never wait for each other in a circle.
+    /// The command starts when redsync has all locks, and loses all if it loses one. The order of
+    /// the names does not matter: commands that name their locks in this way never wait for each
+    /// other in a circle.
     ///
-    /// Each lock has its own fence. REDSYNC_FENCE belongs to the first name, REDSYNC_FENCE_2 to the first
-    /// --and, REDSYNC_FENCE_3 to the second.
+    /// Each lock has its own fence. REDSYNC_FENCE belongs to the first name, REDSYNC_FENCE_2 to the
+    /// first --and, REDSYNC_FENCE_3 to the second.
     #[arg(long = "and", value_name = "NAME")]
     pub(crate) and: Vec<String>,
     /// Let up to K commands run at a time, instead of one: 1 to 256
     ///
-    /// Each command has a slot, whose number from 0 on is in REDSYNC_SLOT. No two commands have the same slot
-    /// at a time: use it to choose a port or a directory. A command that finds all slots taken waits, in the
-    /// order of arrival.
+    /// Each command has a slot, whose number from 0 on is in REDSYNC_SLOT. No two commands have the
+    /// same slot at a time: use it to choose a port or a directory. A command that finds all slots
+    /// taken waits, in the order of arrival.
     ///
-    /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one expiry
-    /// more. Until then, redsync refuses any other K. But a command without --slots runs beside those with
-    /// it, and keeps waiters from free slots: all hosts must pass --slots. REDSYNC_FENCE orders the commands
-    /// of one slot only.
+    /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one
+    /// expiry more. Until then, redsync refuses any other K. But a command without --slots runs
+    /// beside those with it, and keeps waiters from free slots: all hosts must pass --slots.
+    /// REDSYNC_FENCE orders the commands of one slot only.
     ///
-    /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for each
-    /// other for ever.
+    /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for
+    /// each other for ever.
     #[arg(long, value_name = "K", conflicts_with_all = ["and", "shared"])]
     pub(crate) slots: Option<u32>,
     /// With --slots: take N slots for this command [default: 1]
@@ -124,49 +136,51 @@ pub(crate) struct RunArgs {
     /// Signal the command, once, after `redsync ask`
     ///
     /// redsync then asks the nodes once a second, and prints who asks. The signals are those of
-    /// --warn-signal, and go to the same processes. Without this option, nobody hears of the request.
+    /// --warn-signal, and go to the same processes. Without this option, nobody hears of the
+    /// request.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) ask_signal: Option<Signal>,
     /// Signal the command, once, when its lock is at risk
     ///
     /// SIG is HUP, INT, QUIT, USR1, USR2, ALRM, TERM or WINCH.
     ///
-    /// The lock is at risk when less than half of its expiry is left and renewal fails, or ends because of
-    /// --max-hold. The command can then save its state. SIGTERM follows when a sixth is left, unless a later
-    /// renewal succeeds. A lock can also be lost without this warning.
+    /// The lock is at risk when less than half of its expiry is left and renewal fails, or ends
+    /// because of --max-hold. The command can then save its state. SIGTERM follows when a sixth is
+    /// left, unless a later renewal succeeds. A lock can also be lost without this warning.
     ///
-    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only. The others
-    /// go to the command alone.
+    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only.
+    /// The others go to the command alone.
     #[arg(long, value_name = "SIG", value_parser = signal)]
     pub(crate) warn_signal: Option<Signal>,
     /// Forward signals to the command alone, not to its children
     ///
-    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal ends the
-    /// command, its remaining processes get SIGTERM. While redsync waits for the lock, it ignores USR1 and
-    /// USR2, and without a terminal also HUP.
+    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal
+    /// ends the command, its remaining processes get SIGTERM. While redsync waits for the lock, it
+    /// ignores USR1 and USR2, and without a terminal also HUP.
     #[arg(long)]
     pub(crate) signal_command_only: bool,
     /// Run `sh -c TEXT` instead of COMMAND
     ///
-    /// No more words may follow, as with flock(1). But the shell is always sh, while flock uses $SHELL.
+    /// No more words may follow, as with flock(1). But the shell is always sh, while flock uses
+    /// $SHELL.
     #[arg(short = 'c', long = "command", id = "TEXT", value_name = "TEXT")]
     shell: Option<OsString>,
     /// The longest time to hold the lock [default: no limit]
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync ends
-    /// the command as if the lock were lost, and exits with 74. Use it for a command that may hang and keep
-    /// its lock.
+    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end,
+    /// redsync ends the command as if the lock were lost, and exits with 74. Use it for a command
+    /// that may hang and keep its lock.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
     /// The shortest time to keep the lock closed
     ///
-    /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once, and the
-    /// nodes keep the lock closed for the rest. Use it for a short job that many machines start at the same
-    /// time: the others then give up (--try, --wait) instead of running it again. `once` runs a job once in
-    /// each period.
+    /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once,
+    /// and the nodes keep the lock closed for the rest. Use it for a short job that many machines
+    /// start at the same time: the others then give up (--try, --wait) instead of running it again.
+    /// `once` runs a job once in each period.
     ///
-    /// A restarted node may have forgotten a closed lock, so its vote does not count for this time. A command
-    /// that uses the same lock without --at-least needs --max-expiry DUR instead.
+    /// A restarted node may have forgotten a closed lock, so its vote does not count for this time.
+    /// A command that uses the same lock without --at-least needs --max-expiry DUR instead.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) at_least: Option<Duration>,
     /// The command and its arguments
@@ -189,22 +203,22 @@ pub(crate) struct LeadArgs {
 pub(crate) struct OnceArgs {
     /// The times of the job, as in a crontab: '30 2 * * *' or @daily
     ///
-    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as 'TZ=Europe/Berlin
-    /// ', else the variable TZ, else the system's.
+    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as
+    /// 'TZ=Europe/Berlin ', else the variable TZ, else the system's.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Without a schedule: the shortest gap between two planned starts
     ///
-    /// In whole seconds. It counts from the call that last ran the command. The command is also due after
-    /// more than two thirds of it, if no call was skipped lately. So a daily command runs every day, even
-    /// after random delays.
+    /// In whole seconds. It counts from the call that last ran the command. The command is also due
+    /// after more than two thirds of it, if no call was skipped lately. So a daily command runs
+    /// every day, even after random delays.
     #[arg(long, value_name = "DUR", value_parser = period)]
     pub(crate) every: Option<Duration>,
     /// Record the run before the command starts, so that a failure does not repeat it
     ///
-    /// By default, redsync records the run after it has succeeded. If redsync cannot write the record, the
-    /// command runs again. With this option, a command that fails or crashes does not run again until it is
-    /// due.
+    /// By default, redsync records the run after it has succeeded. If redsync cannot write the
+    /// record, the command runs again. With this option, a command that fails or crashes does not
+    /// run again until it is due.
     #[arg(long)]
     pub(crate) at_most_once: bool,
     /// Exit with CODE, from 0 to 255, if the command has already run [default: 0]
@@ -212,10 +226,10 @@ pub(crate) struct OnceArgs {
     pub(crate) skipped: Option<u8>,
     /// Whether to run the command if restarted nodes may have forgotten its run
     ///
-    /// With --schedule, that is so if most nodes have started since five minutes before the scheduled time.
-    /// By default, the command then runs, or with --at-most-once, redsync exits with 69. With --every, the
-    /// default is 69, for up to two thirds of a period. redsync warns if a run or a skip rests on a guess,
-    /// also with --quiet.
+    /// With --schedule, that is so if most nodes have started since five minutes before the
+    /// scheduled time. By default, the command then runs, or with --at-most-once, redsync exits
+    /// with 69. With --every, the default is 69, for up to two thirds of a period. redsync warns if
+    /// a run or a skip rests on a guess, also with --quiet.
     #[arg(long, value_name = "run|skip", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["run", "skip"]).map(|what| what == "run"))]
     pub(crate) unknown: Option<bool>,
@@ -227,10 +241,11 @@ pub(crate) struct OnceArgs {
 pub(crate) struct LeaderArgs {
     /// The name that the candidates use
     pub(crate) name: String,
-    /// Print a line for each change, until redsync is ended; an empty line means that no leader is known
+    /// Print a line for each change, until redsync is ended; an empty line means that no leader is
+    /// known
     ///
-    /// redsync asks the nodes every second. It may miss a leader for a shorter time, but never goes back to
-    /// an earlier one.
+    /// redsync asks the nodes every second. It may miss a leader for a shorter time, but never goes
+    /// back to an earlier one.
     #[arg(long)]
     pub(crate) watch: bool,
 }
@@ -249,8 +264,9 @@ pub(crate) struct HoldArgs {
     pub(crate) lock: LockArgs,
     /// The longest time to hold the lock [default: no limit]
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end, redsync
-    /// reports the lock as lost, and exits with 74. Use it for a program that may hang and keep its lock.
+    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end,
+    /// redsync reports the lock as lost, and exits with 74. Use it for a program that may hang and
+    /// keep its lock.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) max_hold: Option<Duration>,
 }
@@ -263,24 +279,24 @@ pub(crate) struct AcquireArgs {
     pub(crate) expiry: Option<Duration>,
     /// How much longer the lock stays closed if its holder loses it [default: 0s]
     ///
-    /// A holder loses the lock if it crashes, if its machine is suspended, or if renewal fails. Requests that
-    /// it has sent then have this time to arrive. Use it for mail, printers and other services that cannot
-    /// compare fences. A normal release opens the lock at once.
+    /// A holder loses the lock if it crashes, if its machine is suspended, or if renewal fails.
+    /// Requests that it has sent then have this time to arrive. Use it for mail, printers and other
+    /// services that cannot compare fences. A normal release opens the lock at once.
     #[arg(long, value_name = "DUR", value_parser = duration::parse_or_zero)]
     pub(crate) lock_delay: Option<Duration>,
     /// A node's time to answer, as a share of the expiry [default: 0.05]
     ///
-    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the expiry. Use
-    /// a larger share for short locks on slow networks or busy machines. If all nodes are files on this
-    /// machine, the default is 0.25.
+    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the
+    /// expiry. Use a larger share for short locks on slow networks or busy machines. If all nodes
+    /// are files on this machine, the default is 0.25.
     #[arg(long, value_name = "F", value_parser = factor)]
     pub(crate) timeout_factor: Option<f64>,
     /// Wait at most this long; 0 means --try [default: no limit]
     ///
     /// A number without a unit means seconds. --timeout is the same, as in flock(1).
     ///
-    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries until this
-    /// limit, and then exits with 69. Without --wait, it retries for one expiry.
+    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries
+    /// until this limit, and then exits with 69. Without --wait, it retries for one expiry.
     #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration::parse_wait, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
     /// Do not wait: exit at once if the lock is taken
@@ -290,9 +306,10 @@ pub(crate) struct AcquireArgs {
     no_wait: bool,
     /// Take the lock as a reader, beside other readers only
     ///
-    /// Use it for commands that only read, next to others that write without --shared. All wait in one queue,
-    /// so a stream of readers does not keep a writer out. A reader that crashes keeps writers out until its
-    /// own lease expires. To write, release the lock and take it again without --shared.
+    /// Use it for commands that only read, next to others that write without --shared. All wait in
+    /// one queue, so a stream of readers does not keep a writer out. A reader that crashes keeps
+    /// writers out until its own lease expires. To write, release the lock and take it again
+    /// without --shared.
     #[arg(short, long, overrides_with = "exclusive")]
     pub(crate) shared: bool,
     /// Take the lock alone, which is the default
@@ -313,12 +330,13 @@ pub(crate) struct AcquireArgs {
     pub(crate) payload: Option<Payload>,
     /// Take the lock without a fence
     ///
-    /// A fence is a number that grows with every holder of the lock. A resource can refuse a fence smaller
-    /// than the largest it has seen. It thereby rejects late writes from a command that was paused while
-    /// others held the lock.
+    /// A fence is a number that grows with every holder of the lock. A resource can refuse a fence
+    /// smaller than the largest it has seen. It thereby rejects late writes from a command that was
+    /// paused while others held the lock.
     ///
-    /// Each lock name costs every node one small key, kept for 30 days after its last use. Use --no-fence if
-    /// you use millions of names only once, or if a counter is broken and you need the lock now.
+    /// Each lock name costs every node one small key, kept for 30 days after its last use. Use
+    /// --no-fence if you use millions of names only once, or if a counter is broken and you need
+    /// the lock now.
     #[arg(long)]
     pub(crate) no_fence: bool,
     #[command(flatten)]
@@ -343,9 +361,9 @@ fn owner(text: &str) -> Result<String, InvalidOption> {
 pub(crate) struct ReleaseArgs {
     /// Release the lock without handing it to the next waiter
     ///
-    /// Programs that use other libraries poll. They may starve on a lock that redsync clients hand over. If
-    /// such programs share a busy lock with redsync, pass --barging to every `run`, `lock` and `unlock` of
-    /// it.
+    /// Programs that use other libraries poll. They may starve on a lock that redsync clients hand
+    /// over. If such programs share a busy lock with redsync, pass --barging to every `run`, `lock`
+    /// and `unlock` of it.
     #[arg(long)]
     pub(crate) barging: bool,
 }
@@ -404,7 +422,8 @@ pub(crate) struct JobsArgs {
     pub(crate) check: bool,
     /// How late a job may start before it is overdue
     ///
-    /// Runs never overlap, so this must be longer than the longest run, plus any random delay of its start.
+    /// Runs never overlap, so this must be longer than the longest run, plus any random delay of
+    /// its start.
     #[arg(long, value_name = "DUR", value_parser = duration::parse, default_value = "5m")]
     pub(crate) grace: Duration,
     /// Print a gauge for each job, for a textfile collector of Prometheus
@@ -433,8 +452,8 @@ pub(crate) struct StatusArgs {
     ///
     /// With slots: 0 if all are taken, 1 if one is free.
     ///
-    /// Any other code means that there is no answer: 69, 73, 77 and 78 as always, and 71 if redsync cannot
-    /// write its output or open files.
+    /// Any other code means that there is no answer: 69, 73, 77 and 78 as always, and 71 if redsync
+    /// cannot write its output or open files.
     #[arg(long)]
     pub(crate) exit_code: bool,
 }
@@ -464,13 +483,20 @@ pub(crate) enum Shell {
 impl RunArgs {
     /// The names of all locks, in the order of the command line.
     pub(crate) fn names(&self) -> Vec<&str> {
-        std::iter::once(&self.name).chain(&self.and).map(String::as_str).collect()
+        std::iter::once(&self.name)
+            .chain(&self.and)
+            .map(String::as_str)
+            .collect()
     }
 
     /// The guards of these locks in the same order, or those of the slots.
     pub(crate) fn in_order<'a>(&self, guards: &'a Guards) -> Vec<&'a Guard> {
         match self.slots {
-            None => self.names().into_iter().filter_map(|name| guards.get(name)).collect(),
+            None => self
+                .names()
+                .into_iter()
+                .filter_map(|name| guards.get(name))
+                .collect(),
             Some(_) => guards.iter().collect(),
         }
     }
@@ -478,8 +504,16 @@ impl RunArgs {
     /// The lock's name for a usage error: as text, and as the words of a suggested command.
     pub(super) fn name_in_usage(&self) -> (String, String) {
         let shown = messages::start_of(&masked(self.name.clone()));
-        let word = if shown == self.name { for_shell(&shown) } else { "NAME".to_owned() };
-        let words = if shown.starts_with('-') { format!("-- {word}") } else { word };
+        let word = if shown == self.name {
+            for_shell(&shown)
+        } else {
+            "NAME".to_owned()
+        };
+        let words = if shown.starts_with('-') {
+            format!("-- {word}")
+        } else {
+            word
+        };
         (shown, words)
     }
 
@@ -487,11 +521,12 @@ impl RunArgs {
         self.shell.is_some() || !self.command.is_empty()
     }
 
-    /// Checks that there is exactly one command, and turns `-c TEXT` into one. `words` is the whole command
-    /// line, and `subcommand` is `run`, `lead` or `once`.
+    /// Checks that there is exactly one command, and turns `-c TEXT` into one. `words` is the whole
+    /// command line, and `subcommand` is `run`, `lead` or `once`.
     pub(super) fn settle(&mut self, subcommand: &str, words: &[OsString]) -> Result<(), String> {
         let (shown, name) = self.name_in_usage();
-        // The command is the last part of the line. After a `--` before NAME, clap takes all words for it.
+        // The command is the last part of the line. After a `--` before NAME, clap takes all words
+        // for it.
         let own = &words[..words.len().saturating_sub(self.command.len())];
         if self.shell.is_none() && own.iter().nth_back(1).is_some_and(|word| word == "--") {
             match self.command.as_slice() {
@@ -540,8 +575,14 @@ fn period(text: &str) -> Result<Duration, String> {
 
 /// Parses a share between 0 and 1, exclusive.
 fn factor(text: &str) -> Result<f64, String> {
-    let factor: f64 = text.parse().map_err(|_| "it is not a number; write 0.05 for 5 %".to_owned())?;
-    if factor > 0.0 && factor < 1.0 { Ok(factor) } else { Err(format!("{factor} is not between 0 and 1")) }
+    let factor: f64 = text
+        .parse()
+        .map_err(|_| "it is not a number; write 0.05 for 5 %".to_owned())?;
+    if factor > 0.0 && factor < 1.0 {
+        Ok(factor)
+    } else {
+        Err(format!("{factor} is not between 0 and 1"))
+    }
 }
 
 /// Parses the name of a signal that a command can handle, with or without SIG.

@@ -22,19 +22,31 @@ pub(crate) fn parse(
     let is_run = words.iter().any(|word| word == "run");
     // Tries the cheap definition of `run` first. Errors and the help need the whole definition.
     let mut cli = match is_run.then(|| OnlyRun::try_parse_from(&words)) {
-        Some(Ok(OnlyRun { command: RunCommand::Run(run), global })) => {
-            Cli { command: Command::Run(run), global }
-        }
+        Some(Ok(OnlyRun {
+            command: RunCommand::Run(run),
+            global,
+        })) => Cli {
+            command: Command::Run(run),
+            global,
+        },
         _ => Cli::try_parse_from(&words).map_err(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                help_screens::for_words(&words).try_get_matches_from(&words).err().unwrap_or(error)
+                help_screens::for_words(&words)
+                    .try_get_matches_from(&words)
+                    .err()
+                    .unwrap_or(error)
             }
-            _ => without_subcommand(&error, &words).unwrap_or_else(|| unknown_option(error, &words)),
+            _ => {
+                without_subcommand(&error, &words).unwrap_or_else(|| unknown_option(error, &words))
+            }
         })?,
     };
     let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
     if cli.global.quiet && cli.global.verbose {
-        return refused(ErrorKind::ArgumentConflict, "--quiet and --verbose cannot be used together");
+        return refused(
+            ErrorKind::ArgumentConflict,
+            "--quiet and --verbose cannot be used together",
+        );
     }
     let running = match &mut cli.command {
         Command::Run(run) => Some((run, "run")),
@@ -42,20 +54,23 @@ pub(crate) fn parse(
         Command::Once(once) => Some((&mut once.run, "once")),
         _ => None,
     };
-    let Some((run, name)) = running else { return Ok(cli) };
+    let Some((run, name)) = running else {
+        return Ok(cli);
+    };
     run.inherited = inherited(&cli.global);
     run.settle(name, &words).map_err(|message| {
         let mut command = Cli::command();
         let run = command.find_subcommand_mut(name);
-        run.map_or_else(Cli::command, |run| run.clone()).error(ErrorKind::MissingRequiredArgument, message)
+        run.map_or_else(Cli::command, |run| run.clone())
+            .error(ErrorKind::MissingRequiredArgument, message)
     })?;
     Ok(cli)
 }
 
 /// The command line of `run`, without the other commands and without any help.
 ///
-/// clap takes as long to build all commands as the kernel takes to start a program, and a script may call
-/// `run` often.
+/// clap takes as long to build all commands as the kernel takes to start a program, and a script
+/// may call `run` often.
 #[derive(Parser)]
 struct OnlyRun {
     #[command(subcommand)]
@@ -72,7 +87,9 @@ enum RunCommand {
 /// Suggests `run` for a line in the form of flock(1).
 fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     let (program, arguments) = words.split_first()?;
-    let line = [program.clone(), "run".into()].into_iter().chain(arguments.iter().cloned());
+    let line = [program.clone(), "run".into()]
+        .into_iter()
+        .chain(arguments.iter().cloned());
     let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
     let mut cli = Cli::command();
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
@@ -80,9 +97,9 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
     }
     let (shown, name) = run.name_in_usage();
     let similar = match error.get(ContextKind::SuggestedSubcommand) {
-        Some(ContextValue::Strings(similar)) => {
-            similar.last().map(|similar| format!(" (did you mean `{similar}`?)"))
-        }
+        Some(ContextValue::Strings(similar)) => similar
+            .last()
+            .map(|similar| format!(" (did you mean `{similar}`?)")),
         _ => None,
     };
     // It leaves out the other words, because they may contain a password.
@@ -93,21 +110,29 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
     Some(cli.error(ErrorKind::InvalidSubcommand, message))
 }
 
-/// clap suggests no correction for a mistyped option if a command may follow. Parses the option alone to get
-/// the suggestion.
+/// clap suggests no correction for a mistyped option if a command may follow. Parses the option
+/// alone to get the suggestion.
 fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
             let cli = Cli::command();
-            if let Some((_, advice)) = FOREIGN_OPTIONS.iter().find(|(options, _)| options.contains(&&**word))
+            if let Some((_, advice)) = FOREIGN_OPTIONS
+                .iter()
+                .find(|(options, _)| options.contains(&&**word))
             {
-                return Cli::command()
-                    .error(ErrorKind::UnknownArgument, format!("unexpected option {word}: {advice}"));
+                return Cli::command().error(
+                    ErrorKind::UnknownArgument,
+                    format!("unexpected option {word}: {advice}"),
+                );
             }
-            let command =
-                words.iter().find_map(|word| cli.find_subcommand(word)).map_or("run", |it| it.get_name());
+            let command = words
+                .iter()
+                .find_map(|word| cli.find_subcommand(word))
+                .map_or("run", |it| it.get_name());
             let alone = Cli::try_parse_from(["redsync", command, word]).err();
-            alone.filter(|alone| alone.get(ContextKind::SuggestedArg).is_some()).unwrap_or(error)
+            alone
+                .filter(|alone| alone.get(ContextKind::SuggestedArg).is_some())
+                .unwrap_or(error)
         }
         _ => error,
     }
@@ -115,11 +140,26 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
 
 /// Options of flock(1) and of other locks, and what takes their place.
 const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
-    (&["-o", "--close"], "the command never inherits the lock; leave the option out"),
-    (&["-F", "--no-fork"], "redsync has to stay beside the command to renew the lock; leave the option out"),
-    (&["-u", "--unlock"], "`run` releases its lock itself; use `redsync unlock LEASE` after `redsync lock`"),
-    (&["--fcntl", "--start", "--length"], "a lock is a name, and no part of a file; leave the option out"),
-    (&["-V", "--version"], "no subcommand takes it; write `redsync --version`"),
+    (
+        &["-o", "--close"],
+        "the command never inherits the lock; leave the option out",
+    ),
+    (
+        &["-F", "--no-fork"],
+        "redsync has to stay beside the command to renew the lock; leave the option out",
+    ),
+    (
+        &["-u", "--unlock"],
+        "`run` releases its lock itself; use `redsync unlock LEASE` after `redsync lock`",
+    ),
+    (
+        &["--fcntl", "--start", "--length"],
+        "a lock is a name, and no part of a file; leave the option out",
+    ),
+    (
+        &["-V", "--version"],
+        "no subcommand takes it; write `redsync --version`",
+    ),
     (
         &["--ttl"],
         "a lock's TTL is called its expiry; write --expiry DUR, or --max-hold DUR to limit its renewal",
@@ -138,8 +178,9 @@ pub(crate) fn explain(error: &clap::Error) -> Exit {
             Exit::Usage
         }
         _ => {
-            let json =
-                env::args_os().take_while(|argument| argument != "--").any(|argument| argument == "--json");
+            let json = env::args_os()
+                .take_while(|argument| argument != "--")
+                .any(|argument| argument == "--json");
             Report::new(json, false).failure(&Failure::usage(message(error)))
         }
     }
@@ -150,29 +191,49 @@ fn message(error: &clap::Error) -> String {
     let mut text = masked(error.render().to_string());
     for argument in env::args_os().map(|argument| argument.to_string_lossy().into_owned()) {
         let value = argument.split_once('=').map_or("", |(_, value)| value);
-        for long in [&*argument, value].into_iter().filter(|input| messages::is_long(input)) {
-            text = text.replace(&format!("'{long}'"), &format!("'{}'", messages::start_of(long)));
+        for long in [&*argument, value]
+            .into_iter()
+            .filter(|input| messages::is_long(input))
+        {
+            text = text.replace(
+                &format!("'{long}'"),
+                &format!("'{}'", messages::start_of(long)),
+            );
         }
     }
     let (text, usage) = text.split_once("\n\nUsage:").unwrap_or((&text, ""));
     // After the program's name comes the subcommand, or something in brackets.
-    let command =
-        usage.split_whitespace().nth(1).filter(|word| word.starts_with(|c: char| c.is_ascii_lowercase()));
-    let command = command.map(|command| format!("{command} ")).unwrap_or_default();
-    let text = text.split("\n\nFor more information").next().unwrap_or_default();
-    let text = text.strip_prefix("error: ").unwrap_or(text).replace("\n  tip: ", "\n\ntip: ");
-    let paragraphs =
-        text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
-    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes nothing but a
-    // name has a use for that.
+    let command = usage
+        .split_whitespace()
+        .nth(1)
+        .filter(|word| word.starts_with(|c: char| c.is_ascii_lowercase()));
+    let command = command
+        .map(|command| format!("{command} "))
+        .unwrap_or_default();
+    let text = text
+        .split("\n\nFor more information")
+        .next()
+        .unwrap_or_default();
+    let text = text
+        .strip_prefix("error: ")
+        .unwrap_or(text)
+        .replace("\n  tip: ", "\n\ntip: ");
+    let paragraphs = text
+        .split("\n\n")
+        .map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes
+    // nothing but a name has a use for that.
     let takes_command = ["", "run ", "lead ", "once "].contains(&&*command);
     let is_mistyped = takes_command || text.contains("tip: a similar");
-    let paragraphs = paragraphs.filter_map(|paragraph| match paragraph.starts_with("tip: to pass '-") {
-        false => Some(paragraph),
-        true if is_mistyped => None,
-        true => Some("write -- before a name that begins with -".to_owned()),
-    });
-    let paragraphs: Vec<String> = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect();
+    let paragraphs =
+        paragraphs.filter_map(|paragraph| match paragraph.starts_with("tip: to pass '-") {
+            false => Some(paragraph),
+            true if is_mistyped => None,
+            true => Some("write -- before a name that begins with -".to_owned()),
+        });
+    let paragraphs: Vec<String> = paragraphs
+        .filter(|paragraph| !paragraph.is_empty())
+        .collect();
     format!("{} (see redsync {command}--help)", paragraphs.join("; "))
 }
 

@@ -19,7 +19,11 @@ use crate::show::slots::refuse_semaphore;
 use crate::show::time::utc;
 use crate::store::nodes::Fleet;
 
-pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn unlock(
+    fleet: &Fleet,
+    args: &UnlockArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let name = args.lease.as_str();
     if name.parse::<Lease>().is_ok() {
         return Err(Failure::usage(
@@ -30,27 +34,39 @@ pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) ->
     let inspection = fleet.redsync.inspect(name).await?;
     let holder = holder_of(fleet, name, &inspection)?;
     if !args.yes {
-        let (held, fence, queue) =
-            (holder::in_words_of(&holder), FenceState::of(&inspection), Queue::of(&inspection));
+        let (held, fence, queue) = (
+            holder::in_words_of(&holder),
+            FenceState::of(&inspection),
+            Queue::of(&inspection),
+        );
         confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
     }
-    let mutex = fleet.mutex(name, redsync::LockOptions::DEFAULT_EXPIRY).barging(args.release.barging);
+    let mutex = fleet
+        .mutex(name, redsync::LockOptions::DEFAULT_EXPIRY)
+        .barging(args.release.barging);
     // Takes the lock only from the holder that redsync has shown.
     let stale_from = mutex.force_unlock(&holder).await?;
     // The inspection waits for all nodes, so the release has then reached the slow ones too.
-    let next = fleet.redsync.inspect(name).await.ok().and_then(|inspection| inspection.holder());
+    let next = fleet
+        .redsync
+        .inspect(name)
+        .await
+        .ok()
+        .and_then(|inspection| inspection.holder());
     let is_read = holder.token() == Token::READERS;
     let next = next.filter(|next| is_read || next.token() != holder.token());
     let fence = match stale_from {
         Some(fence) => format!("writes with a fence below {fence} are stale"),
         None => {
-            "the lock has no fence, so a resource cannot detect late writes of the former holder".to_owned()
+            "the lock has no fence, so a resource cannot detect late writes of the former holder"
+                .to_owned()
         }
     };
     let text = format!(
         "lock {name:?} was taken from {holder} and is now {}\n  {}\n  {fence}",
         match &next {
-            Some(next) if next.token() == holder.token() => "held by readers that came later".to_owned(),
+            Some(next) if next.token() == holder.token() =>
+                "held by readers that came later".to_owned(),
             Some(next) => holder::in_few_words(next),
             None => "free".to_owned(),
         },
@@ -70,17 +86,26 @@ pub(crate) async fn unlock(fleet: &Fleet, args: &UnlockArgs, report: &Report) ->
 
 /// If `name` was the record of a job's run, returns what its removal means.
 async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<String> {
-    let name = LockName::new(name).ok().filter(|_| holder.renews() != Some(true))?;
+    let name = LockName::new(name)
+        .ok()
+        .filter(|_| holder.renews() != Some(true))?;
     let Some(job) = ScheduledTime::job_of(&name) else {
         let (job, ..) = Period::job_of(&name).filter(|(.., is_of_run)| *is_of_run)?;
-        return Some(format!("the record of the last run of {job:?} is removed; the job is due again"));
+        return Some(format!(
+            "the record of the last run of {job:?} is removed; the job is due again"
+        ));
     };
     let time = ScheduledTime::in_payload(holder.payload()?)?.time;
-    let removed =
-        format!("the record of the run of {job:?} for {} is removed", utc(time.saturating_mul(1_000)));
+    let removed = format!(
+        "the record of the run of {job:?} for {} is removed",
+        utc(time.saturating_mul(1_000))
+    );
     let runs = ScheduledRun::all(fleet, job).await;
     if let Some(later) = runs.last().filter(|last| last.time.time > time) {
-        return Some(format!("{removed}; the job is not due, because {:?} records a later run", later.name));
+        return Some(format!(
+            "{removed}; the job is not due, because {:?} records a later run",
+            later.name
+        ));
     }
     // A node that has missed a run has this one under the other name.
     for run in runs.iter().filter(|run| run.time.time == time) {
@@ -93,7 +118,11 @@ async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<Stri
 }
 
 /// The holder of the lock, or why there is none.
-pub(crate) fn holder_of(fleet: &Fleet, name: &str, inspection: &Inspection) -> Result<Holder, Failure> {
+pub(crate) fn holder_of(
+    fleet: &Fleet,
+    name: &str,
+    inspection: &Inspection,
+) -> Result<Holder, Failure> {
     match inspection.state() {
         LockState::Held(holder) => Ok(holder),
         LockState::Free => {
@@ -101,10 +130,20 @@ pub(crate) fn holder_of(fleet: &Fleet, name: &str, inspection: &Inspection) -> R
             Err(fleet.with_location(Failure::new(Exit::Failure, "not_held", message)))
         }
         LockState::Unknown => {
-            let errors = inspection.nodes().iter().filter_map(|node| node.answer.as_ref().err());
+            let errors = inspection
+                .nodes()
+                .iter()
+                .filter_map(|node| node.answer.as_ref().err());
             let reasons: Vec<String> = errors.map(ToString::to_string).collect();
-            let message = format!("cannot tell who holds lock {name:?}: {}", reasons.join("; "));
-            Err(Failure::new(Exit::needing(inspection.remedy()), "no_quorum", message))
+            let message = format!(
+                "cannot tell who holds lock {name:?}: {}",
+                reasons.join("; ")
+            );
+            Err(Failure::new(
+                Exit::needing(inspection.remedy()),
+                "no_quorum",
+                message,
+            ))
         }
         _ => {
             let message = format!(
@@ -119,7 +158,9 @@ pub(crate) fn holder_of(fleet: &Fleet, name: &str, inspection: &Inspection) -> R
 /// When the former holder notices that it has lost the lock.
 fn notice_to_former_holder(holder: &Holder) -> &'static str {
     match holder.renews() {
-        Some(true) => "the former holder works on until its next renewal, for at most a third of its expiry",
+        Some(true) => {
+            "the former holder works on until its next renewal, for at most a third of its expiry"
+        }
         Some(false) => {
             "the former holder does not renew, so it does not notice: make sure that its work has ended"
         }
@@ -130,15 +171,23 @@ fn notice_to_former_holder(holder: &Holder) -> &'static str {
 /// Asks for confirmation at a terminal. Fails without one.
 fn confirm(name: &str, who: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::usage(format!("{who}; to take the lock, add --yes or run this at a terminal")));
+        return Err(Failure::usage(format!(
+            "{who}; to take the lock, add --yes or run this at a terminal"
+        )));
     }
-    log::write(format!("{who}\nTake {name:?} from its holder, which may still be working? [y/N] "));
+    log::write(format!(
+        "{who}\nTake {name:?} from its holder, which may still be working? [y/N] "
+    ));
     log::flush();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     read.map_err(|error| Failure::system("cannot read the answer", &error))?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Failure, "refused", format!("lock {name:?} stays with its holder"))),
+        _ => Err(Failure::new(
+            Exit::Failure,
+            "refused",
+            format!("lock {name:?} stays with its holder"),
+        )),
     }
 }

@@ -1,7 +1,7 @@
 //! `hold`: holds a lock for another program, until that program writes `release` or closes stdin.
 //!
-//! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin shows that the
-//! program's work has ended, so neither a signal nor a failed renewal releases the lock.
+//! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin shows that
+//! the program's work has ended, so neither a signal nor a failed renewal releases the lock.
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal, Read};
@@ -28,14 +28,20 @@ use crate::text::lease_text::bare;
 
 pub(crate) async fn hold(
     fleet: &Fleet,
-    HoldArgs { lock: args, max_hold }: &HoldArgs,
+    HoldArgs {
+        lock: args,
+        max_hold,
+    }: &HoldArgs,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_file_as_stdin()?;
     let (name, expiry) = (args.name.as_str(), args.acquire.expiry());
     let mut closed = spawn_blocking(|| read_to_release(io::stdin()));
-    let policy = HoldPolicy::Renewed { at_least: None, at_most: *max_hold };
+    let policy = HoldPolicy::Renewed {
+        at_least: None,
+        at_most: *max_hold,
+    };
     let guard = tokio::select! {
         biased;
         _ = &mut closed => {
@@ -89,8 +95,14 @@ pub(crate) async fn hold(
         drop(guards.into_leases());
         return Err(report_loss(name, left, &why));
     }
-    if may_have_crashed && args.acquire.lock_delay.is_some_and(|delay| !delay.is_zero()) {
-        // No release: the program may have crashed with requests in flight, and the lock delay covers those.
+    if may_have_crashed
+        && args
+            .acquire
+            .lock_delay
+            .is_some_and(|delay| !delay.is_zero())
+    {
+        // No release: the program may have crashed with requests in flight, and the lock delay
+        // covers those.
         drop(guards.into_leases());
         return Ok(exit);
     }
@@ -102,23 +114,29 @@ pub(crate) async fn hold(
         }
         Err(error) => {
             let why = with_next_step(&error);
-            report.warning("not_released", &format!("lock {name:?} may stay taken until it expires: {why}"));
+            report.warning(
+                "not_released",
+                &format!("lock {name:?} may stay taken until it expires: {why}"),
+            );
         }
     }
     Ok(exit)
 }
 
-/// Fails for a stdin that ends by itself, such as /dev/null. The program would read `held`, and then work
-/// without the lock.
+/// Fails for a stdin that ends by itself, such as /dev/null. The program would read `held`, and
+/// then work without the lock.
 fn refuse_file_as_stdin() -> Result<(), Failure> {
     match fstat(io::stdin()).map(|stdin| FileType::from_raw_mode(stdin.st_mode)) {
         Ok(FileType::Fifo | FileType::Socket) => Ok(()),
         _ if io::stdin().is_terminal() => Ok(()),
-        _ => Err(Failure::usage("`hold` releases the lock when stdin closes; start it with a pipe as stdin")),
+        _ => Err(Failure::usage(
+            "`hold` releases the lock when stdin closes; start it with a pipe as stdin",
+        )),
     }
 }
 
-/// Reads up to the line `release`, or to the end. Returns true if the program has written something.
+/// Reads up to the line `release`, or to the end. Returns true if the program has written
+/// something.
 fn read_to_release(mut stdin: impl Read) -> bool {
     let (mut has_written, mut line, mut bytes) = (false, Vec::new(), [0; 512]);
     loop {
@@ -128,7 +146,8 @@ fn read_to_release(mut stdin: impl Read) -> bool {
                 for byte in &bytes[..length] {
                     if *byte != b'\n' {
                         line.extend((line.len() <= LONGEST_LINE).then_some(byte));
-                    } else if line.len() <= LONGEST_LINE && bare(&String::from_utf8_lossy(&line)) == "release"
+                    } else if line.len() <= LONGEST_LINE
+                        && bare(&String::from_utf8_lossy(&line)) == "release"
                     {
                         return true;
                     } else {
@@ -143,20 +162,23 @@ fn read_to_release(mut stdin: impl Read) -> bool {
     }
 }
 
-/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal the
-/// program, which needs its lock while it finishes.
+/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal
+/// the program, which needs its lock while it finishes.
 async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) -> Exit {
     loop {
         let signal = signals.next().await;
         if io::stdin().is_terminal() {
             return Exit::Signal(signal);
         }
-        report.note("still_held", &format!("got a signal, but holds lock {name:?} until stdin closes"));
+        report.note(
+            "still_held",
+            &format!("got a signal, but holds lock {name:?} until stdin closes"),
+        );
     }
 }
 
-/// Prints an event when the lock is at risk, and one when a renewal ends the risk. The lock stays held if the
-/// program does not read them.
+/// Prints an event when the lock is at risk, and one when a renewal ends the risk. The lock stays
+/// held if the program does not read them.
 async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallible {
     loop {
         guards.at_risk().await;
@@ -178,11 +200,15 @@ fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
     Failure::new(Exit::Lost, "lost", message)
 }
 
-/// Prints `event`, or drops it if the pipe is full. A blocking write would stall the renewals, and the exit
-/// that reports a loss.
+/// Prints `event`, or drops it if the pipe is full. A blocking write would stall the renewals, and
+/// the exit that reports a loss.
 fn print_if_read(event: &Value) {
     let stdout = io::stdout();
-    if poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&Timespec::default())) != Ok(0) {
+    if poll(
+        &mut [PollFd::new(&stdout, PollFlags::OUT)],
+        Some(&Timespec::default()),
+    ) != Ok(0)
+    {
         let _ = print(&format!("{event}\n"));
     }
 }

@@ -24,7 +24,10 @@ pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Res
         print(&jobs::in_prometheus_format(&found, &fleet.prefix))?;
     } else if report.json || !found.is_empty() {
         let in_json = || {
-            let found: Value = found.iter().map(|job| jobs::in_json(job, args.grace)).collect();
+            let found: Value = found
+                .iter()
+                .map(|job| jobs::in_json(job, args.grace))
+                .collect();
             json!({ "jobs": found, "unmatched": unmatched })
         };
         report.result(jobs::table(&found, args.grace), in_json)?;
@@ -47,13 +50,21 @@ pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Res
     // A job that has vanished is trouble too: the nodes may have lost their data.
     let is_healthy = |job: &Job| matches!(job.state(args.grace), JobState::Ok | JobState::Running);
     let are_all_healthy = unmatched.is_empty() && found.iter().all(is_healthy);
-    Ok(if args.check && !are_all_healthy { Exit::Failure } else { Exit::Success })
+    Ok(if args.check && !are_all_healthy {
+        Exit::Failure
+    } else {
+        Exit::Success
+    })
 }
 
 /// Returns the jobs that match any of `patterns`, sorted by name, and the patterns that match none.
 async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<String>), Error> {
     let everything = [EVERYTHING.to_owned()];
-    let patterns = if patterns.is_empty() { &everything } else { patterns };
+    let patterns = if patterns.is_empty() {
+        &everything
+    } else {
+        patterns
+    };
 
     let mut found = BTreeMap::new();
     let mut unmatched = Vec::new();
@@ -69,7 +80,11 @@ async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<Strin
 
 async fn forget(fleet: &Fleet, name: &str, report: &Report) -> Result<Exit, Failure> {
     if !fleet.redsync.forget_job(name).await? {
-        let failure = Failure::new(Exit::Failure, "no_job", format!("there is no scheduled job {name:?}"));
+        let failure = Failure::new(
+            Exit::Failure,
+            "no_job",
+            format!("there is no scheduled job {name:?}"),
+        );
         return Err(fleet.with_location(failure));
     }
 

@@ -1,5 +1,5 @@
-//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a back-off after the
-//! command ends by itself.
+//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a back-off
+//! after the command ends by itself.
 
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -37,17 +37,29 @@ pub(crate) async fn lead(
     let mut stop_requests = StopRequests::default();
 
     loop {
-        let guard = match stop_requests.obey_during(campaign(fleet, args, signals, report)).await {
+        let guard = match stop_requests
+            .obey_during(campaign(fleet, args, signals, report))
+            .await
+        {
             // A candidate keeps campaigning through an outage of the nodes.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
                 report.failure(&fleet.advise(failure));
-                stop_requests.obey_during(wait(Pause::SHORTEST, signals)).await?;
+                stop_requests
+                    .obey_during(wait(Pause::SHORTEST, signals))
+                    .await?;
                 continue;
             }
             guard => guard?,
         };
-        let term = guard.lease().fence().map(|term| format!(" in term {term}")).unwrap_or_default();
-        report.note("leads", &format!("this candidate leads {:?}{term}", run.name));
+        let term = guard
+            .lease()
+            .fence()
+            .map(|term| format!(" in term {term}"))
+            .unwrap_or_default();
+        report.note(
+            "leads",
+            &format!("this candidate leads {:?}{term}", run.name),
+        );
         restore_signal_mask();
         let began = Instant::now();
         let guards = Guards::from(guard);
@@ -68,14 +80,18 @@ pub(crate) async fn lead(
             }
             ended => ended?,
         };
-        let next = if args.once || signals.requests_exit() { Next::End } else { Next::after(&ended) };
+        let next = if args.once || signals.requests_exit() {
+            Next::End
+        } else {
+            Next::after(&ended)
+        };
         let exit = exit(lost, run, ended, released, report).await?;
         match next {
             Next::End => return Ok(exit),
             Next::Campaign => {}
             Next::Pause(status) => {
-                // Checks for a signal that came during the release. It ends this candidate, and the note
-                // below would be false.
+                // Checks for a signal that came during the release. It ends this candidate, and the
+                // note below would be false.
                 wait(Duration::ZERO, signals).await?;
                 let pause = pause.after(began.elapsed());
                 let message = format!(
@@ -104,9 +120,20 @@ async fn campaign(
     report: &Report,
 ) -> Result<Guard, Failure> {
     let run = &args.run;
-    let policy = HoldPolicy::Renewed { at_least: None, at_most: run.max_hold };
+    let policy = HoldPolicy::Renewed {
+        at_least: None,
+        at_most: run.max_hold,
+    };
     // A candidate may wait for months, so the progress stays out of logs.
-    acquire(fleet, &run.name, &run.acquire, policy, signals, &report.if_interactive()).await
+    acquire(
+        fleet,
+        &run.name,
+        &run.acquire,
+        policy,
+        signals,
+        &report.if_interactive(),
+    )
+    .await
 }
 
 async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
@@ -119,25 +146,36 @@ async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
 }
 
 impl LeadArgs {
-    /// Refuses options of `run` under which two commands could run at the same time, or leaders had no term.
+    /// Refuses options of `run` under which two commands could run at the same time, or leaders had
+    /// no term.
     fn check(&self) -> Result<(), Failure> {
         if self.run.on_lost == OnLost::Warn {
-            return Err(Failure::usage("--on-lost warn is for `run`: a former leader's command must end"));
+            return Err(Failure::usage(
+                "--on-lost warn is for `run`: a former leader's command must end",
+            ));
         }
         if self.run.acquire.no_fence {
-            return Err(Failure::usage("--no-fence is for `run`: the fence is the leader's term"));
+            return Err(Failure::usage(
+                "--no-fence is for `run`: the fence is the leader's term",
+            ));
         }
         if self.run.acquire.shared {
             return Err(Failure::usage("--shared is for `run`: there is one leader"));
         }
         if !self.run.and.is_empty() {
-            return Err(Failure::usage("--and is for `run`; a candidate campaigns for one leadership"));
+            return Err(Failure::usage(
+                "--and is for `run`; a candidate campaigns for one leadership",
+            ));
         }
         if self.run.slots.is_some() {
-            return Err(Failure::usage("--slots is for `run`; a candidate campaigns for one leadership"));
+            return Err(Failure::usage(
+                "--slots is for `run`; a candidate campaigns for one leadership",
+            ));
         }
         if self.run.at_least.is_some() {
-            return Err(Failure::usage("--at-least is for `run`: the next candidate leads at once"));
+            return Err(Failure::usage(
+                "--at-least is for `run`: the next candidate leads at once",
+            ));
         }
         Ok(())
     }
@@ -163,7 +201,9 @@ impl Next {
             }
             Ended::ByRedsync(_) => Self::Campaign,
             // The terminal was closed.
-            Ended::ByItself(status) | Ended::WithoutLock(status) if is_hang_up(*status) => Self::End,
+            Ended::ByItself(status) | Ended::WithoutLock(status) if is_hang_up(*status) => {
+                Self::End
+            }
             Ended::ByItself(status) | Ended::WithoutLock(status) => Self::Pause(*status),
         }
     }
@@ -173,7 +213,8 @@ fn is_hang_up(status: ExitStatus) -> bool {
     std::os::unix::process::ExitStatusExt::signal(&status) == Some(Signal::HUP.as_raw())
 }
 
-/// The pause before a candidate whose command has ended campaigns again. It doubles while commands end early.
+/// The pause before a candidate whose command has ended campaigns again. It doubles while commands
+/// end early.
 #[derive(Default)]
 struct Pause(Duration);
 
@@ -198,7 +239,9 @@ mod tests {
     #[test]
     fn a_command_that_always_ends_early_runs_once_a_minute_in_the_end() {
         let mut pause = Pause::default();
-        let pauses: Vec<u64> = (0..8).map(|_| pause.after(Duration::ZERO).as_secs()).collect();
+        let pauses: Vec<u64> = (0..8)
+            .map(|_| pause.after(Duration::ZERO).as_secs())
+            .collect();
         assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);
         assert_eq!(pause.after(Duration::from_secs(60)).as_secs(), 1);
     }

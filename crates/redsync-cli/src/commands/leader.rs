@@ -8,12 +8,20 @@ use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::store::nodes::Fleet;
 
-pub(crate) async fn leader(fleet: &Fleet, args: &LeaderArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn leader(
+    fleet: &Fleet,
+    args: &LeaderArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let name = &args.name;
     let mut observer = fleet.redsync.election(name).observe();
     loop {
         let state = observer.next().await?;
-        let label = if let LeaderState::Led(leader) = &state { leader.to_string() } else { String::new() };
+        let label = if let LeaderState::Led(leader) = &state {
+            leader.to_string()
+        } else {
+            String::new()
+        };
         // Prints nothing without a leader, so that `$(redsync leader NAME)` is empty.
         if args.watch || report.json || !label.is_empty() {
             report.result(label, || in_json(name, &state))?;
@@ -29,13 +37,19 @@ pub(crate) async fn leader(fleet: &Fleet, args: &LeaderArgs, report: &Report) ->
             }
             _ => {
                 let inspection = fleet.redsync.inspect(name).await?;
-                let failures = inspection.nodes().iter().filter_map(|node| node.answer.as_ref().err());
+                let failures = inspection
+                    .nodes()
+                    .iter()
+                    .filter_map(|node| node.answer.as_ref().err());
                 let reasons: Vec<String> = failures.map(ToString::to_string).collect();
                 let why = match reasons.is_empty() {
                     true => "`redsync status` shows each node's answer".to_owned(),
                     false => reasons.join("; "),
                 };
-                report.note("unknown", &format!("it is not clear who leads {name:?}: {why}"));
+                report.note(
+                    "unknown",
+                    &format!("it is not clear who leads {name:?}: {why}"),
+                );
                 Exit::needing(inspection.remedy())
             }
         });

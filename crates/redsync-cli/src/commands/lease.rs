@@ -1,5 +1,5 @@
-//! `lock`, `extend` and `unlock`. No process stays behind to hold the lock: `lock` prints a lease as one line
-//! of text, and the other two take it as their argument.
+//! `lock`, `extend` and `unlock`. No process stays behind to hold the lock: `lock` prints a lease
+//! as one line of text, and the other two take it as their argument.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,15 @@ pub(crate) async fn lock(
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_closed_stdout()?;
-    let guard = acquire(fleet, &args.name, &args.acquire, HoldPolicy::UntilExpiry, signals, report).await?;
+    let guard = acquire(
+        fleet,
+        &args.name,
+        &args.acquire,
+        HoldPolicy::UntilExpiry,
+        signals,
+        report,
+    )
+    .await?;
     // Printed first, because the lock cannot be released without this line.
     let lease = guard.lease();
     if let Err(failure) = report.result(&lease, || Value::Object(description(&guard, &lease))) {
@@ -47,11 +55,19 @@ pub(crate) async fn extend(
     let own_store = nodes::own_store(given, &lease, report);
     let fleet = own_store.as_ref().unwrap_or(fleet);
     let mutex = fleet.mutex(lease.name().as_str(), args.expiry.unwrap_or(lease.expiry()));
-    let mutex = if lease.token().is_shared() { mutex.shared() } else { mutex };
-    let guard = mutex.adopt(&lease).await.map_err(|error| not_there(error, &lease, fleet))?;
+    let mutex = if lease.token().is_shared() {
+        mutex.shared()
+    } else {
+        mutex
+    };
+    let guard = mutex
+        .adopt(&lease)
+        .await
+        .map_err(|error| not_there(error, &lease, fleet))?;
     let lease = guard.lease();
     let mut description = description(&guard, &lease);
-    // Keeps the lock even if redsync cannot print the line, because the caller still has the old lease.
+    // Keeps the lock even if redsync cannot print the line, because the caller still has the old
+    // lease.
     let _ = guard.into_lease();
     description.insert("outcome".into(), json!("extended"));
     report.result(&lease, || Value::Object(description))?;
@@ -72,11 +88,24 @@ pub(crate) async fn unlock(
     let own_store = nodes::own_store(given, &lease, report);
     let fleet = own_store.as_ref().unwrap_or(fleet);
     // The time-outs of each request, and of the whole release, derive from the expiry.
-    let mutex = fleet.mutex(lease.name().as_str(), lease.expiry()).barging(args.release.barging);
-    mutex.release(&lease).await.map_err(|error| not_there(error, &lease, fleet))?;
-    fleet.wait_for_slow_nodes(lease.name().as_str(), lease.expiry().saturating_add(lease.lock_delay())).await;
+    let mutex = fleet
+        .mutex(lease.name().as_str(), lease.expiry())
+        .barging(args.release.barging);
+    mutex
+        .release(&lease)
+        .await
+        .map_err(|error| not_there(error, &lease, fleet))?;
+    fleet
+        .wait_for_slow_nodes(
+            lease.name().as_str(),
+            lease.expiry().saturating_add(lease.lock_delay()),
+        )
+        .await;
     if report.json {
-        report.result("", || json!({ "name": lease.name().as_str(), "outcome": "released" }))?;
+        report.result(
+            "",
+            || json!({ "name": lease.name().as_str(), "outcome": "released" }),
+        )?;
     }
     Ok(Exit::Success)
 }
@@ -90,15 +119,18 @@ fn description(guard: &Guard, lease: &Lease) -> Map<String, Value> {
         ("expiry_ms", millis(lease.expiry())),
         ("valid_for_ms", millis(guard.remaining())),
     ];
-    members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    members
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
-/// Fails if stdout was closed at the start. The lease would be lost, and the lock would stay taken until it
-/// expires.
+/// Fails if stdout was closed at the start. The lease would be lost, and the lock would stay taken
+/// until it expires.
 ///
-/// The Rust runtime replaces a closed stdout by `/dev/null`, opened for reading and writing. A shell's `>
-/// /dev/null` opens it only for writing, and `lock` allows that: scripts thereby hold a lock until it
-/// expires.
+/// The Rust runtime replaces a closed stdout by `/dev/null`, opened for reading and writing. A
+/// shell's `> /dev/null` opens it only for writing, and `lock` allows that: scripts thereby hold a
+/// lock until it expires.
 fn refuse_closed_stdout() -> Result<(), Failure> {
     let stdout = io::stdout();
     let is_null = || {
@@ -118,8 +150,8 @@ fn refuse_closed_stdout() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The failure to extend or release `lease`. Names the nodes that redsync queried, because the lease may be
-/// from others.
+/// The failure to extend or release `lease`. Names the nodes that redsync queried, because the
+/// lease may be from others.
 fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
     let (Error::AlreadyExpired { operation, .. } | Error::Taken { operation, .. }) = &error else {
         return error.into();

@@ -18,20 +18,38 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
         Some(pattern) => Search::matching(pattern).map_err(redsync::Error::from)?,
         None => Search::everything(),
     };
-    let search = if args.all { search.and_others() } else { search };
+    let search = if args.all {
+        search.and_others()
+    } else {
+        search
+    };
     let mut listing = fleet.redsync.list(&search).await?;
-    // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for them.
+    // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for
+    // them.
     if !search.pattern.as_str().contains(":redsync-") {
-        listing.locks.retain(|lock| !RunRecord::of(lock).is_some_and(|record| record.is_note));
+        listing
+            .locks
+            .retain(|lock| !RunRecord::of(lock).is_some_and(|record| record.is_note));
     }
     let has_quorum = listing.failures.len() <= fleet.tolerated();
     if report.json {
-        print(&in_json(search.pattern.as_str(), fleet.addresses(), &listing))?;
+        print(&in_json(
+            search.pattern.as_str(),
+            fleet.addresses(),
+            &listing,
+        ))?;
     } else {
         let mut lines = held_in_text(&listing);
         let pattern = search.pattern.as_str();
-        if report.verbose || args.all || pattern.contains(":done") || pattern.contains(":redsync-") {
-            lines.extend(listing.locks.iter().filter_map(RunRecord::of).map(|record| record.in_text()));
+        if report.verbose || args.all || pattern.contains(":done") || pattern.contains(":redsync-")
+        {
+            lines.extend(
+                listing
+                    .locks
+                    .iter()
+                    .filter_map(RunRecord::of)
+                    .map(|record| record.in_text()),
+            );
         }
         if report.verbose {
             lines.extend(others_in_text(&listing));
@@ -43,8 +61,8 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
             Some(_) => "no held lock matches",
             None => "no lock is held",
         };
-        let none =
-            (lines.is_empty() && has_quorum).then(|| format!("{none}; redsync asked {}", fleet.location()));
+        let none = (lines.is_empty() && has_quorum)
+            .then(|| format!("{none}; redsync asked {}", fleet.location()));
         report_summary(&listing, none.as_deref(), report);
     }
     if has_quorum {
@@ -62,13 +80,22 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
         let most = Listing::MOST;
         report.warning(
             "cut",
-            &format!("the list is incomplete: more than {most} locks match; use a narrower pattern"),
+            &format!(
+                "the list is incomplete: more than {most} locks match; use a narrower pattern"
+            ),
         );
     }
     let unclear = others(listing).count();
     if unclear > 0 && !report.verbose {
-        let names = if unclear == 1 { "1 name has" } else { &format!("{unclear} names have") };
-        report.note("unclear", &format!("{names} leases on a minority of nodes only; -v shows them"));
+        let names = if unclear == 1 {
+            "1 name has"
+        } else {
+            &format!("{unclear} names have")
+        };
+        report.note(
+            "unclear",
+            &format!("{names} leases on a minority of nodes only; -v shows them"),
+        );
     } else if let Some(none) = none {
         report.note("none", none);
     }
@@ -77,31 +104,44 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
 /// One line for each held lock, in columns that explain themselves.
 fn held_in_text(listing: &Listing) -> Vec<String> {
     let now = now_in_millis();
-    let locks = listing.held().filter(|(lock, _)| RunRecord::of(lock).is_none());
+    let locks = listing
+        .held()
+        .filter(|(lock, _)| RunRecord::of(lock).is_none());
     let rows: Vec<[String; 6]> = locks.map(|(lock, holder)| row(lock, holder, now)).collect();
-    let width = |column: usize| width_of(rows.iter().map(|row| row[column].chars().count()).collect());
+    let width =
+        |column: usize| width_of(rows.iter().map(|row| row[column].chars().count()).collect());
     let widths: [usize; 6] = std::array::from_fn(width);
     let line = |row: &[String; 6]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+        let cells = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
 }
 
-/// The width of a column with cells of these lengths. A cell that is far longer than most shifts only its own
-/// line.
+/// The width of a column with cells of these lengths. A cell that is far longer than most shifts
+/// only its own line.
 fn width_of(mut lengths: Vec<usize>) -> usize {
     const MOST_PADDING: usize = 24;
     lengths.sort_unstable();
-    let median = lengths.get(lengths.len().saturating_sub(1) / 2).copied().unwrap_or_default();
-    lengths.into_iter().rfind(|length| *length <= median + MOST_PADDING).unwrap_or_default()
+    let median = lengths
+        .get(lengths.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or_default();
+    lengths
+        .into_iter()
+        .rfind(|length| *length <= median + MOST_PADDING)
+        .unwrap_or_default()
 }
 
 fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
     let [fence, waiters] = match purpose(lock) {
         Some(purpose) => [purpose.to_owned(), String::new()],
         None => [
-            lock.fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}")),
+            lock.fence
+                .map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}")),
             match lock.waiting {
                 0 => "no waiters".to_owned(),
                 1 => "1 waiter".to_owned(),
@@ -158,8 +198,8 @@ fn state(state: &LockState) -> &'static str {
     }
 }
 
-/// Formats each lock separately, because one value for up to 100,000 locks would take several times the
-/// memory.
+/// Formats each lock separately, because one value for up to 100,000 locks would take several times
+/// the memory.
 fn in_json(pattern: &str, asked: &[String], listing: &Listing) -> String {
     let failed: Vec<Value> = listing.failures.iter().map(node_json).collect();
     let (pattern, asked, failed) = (json!(pattern), json!(asked), json!(failed));
@@ -182,7 +222,11 @@ fn lock_in_json(lock: &ListedLock) -> Value {
         _ => None,
     };
     holder::add_to(&mut object, holder);
-    object["holders"] = lock.holders.iter().map(|holder| json!(holder.token())).collect();
+    object["holders"] = lock
+        .holders
+        .iter()
+        .map(|holder| json!(holder.token()))
+        .collect();
     object["fence"] = json!(lock.fence);
     object["waiting"] = json!(lock.waiting);
     object

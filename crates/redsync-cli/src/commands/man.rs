@@ -22,8 +22,11 @@ fn render() -> io::Result<String> {
     // The title only has room for one line of the version.
     let mut command = Cli::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
-    let mut subcommands: Vec<Command> =
-        command.get_subcommands().filter(|command| command.get_name() != "help").cloned().collect();
+    let mut subcommands: Vec<Command> = command
+        .get_subcommands()
+        .filter(|command| command.get_name() != "help")
+        .cloned()
+        .collect();
     // `run` comes first, because the others refer to it.
     subcommands.sort_by_key(|command| command.get_name() != "run");
     let mut described = Vec::new();
@@ -48,19 +51,26 @@ fn render() -> io::Result<String> {
     Ok(page)
 }
 
-/// Renders a subcommand as one subsection. Options that are already `described` are only listed by name. The
-/// others are added to `described`.
+/// Renders a subcommand as one subsection. Options that are already `described` are only listed by
+/// name. The others are added to `described`.
 fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> {
-    let title = command.get_display_name().unwrap_or(command.get_name()).replace('-', " ");
+    let title = command
+        .get_display_name()
+        .unwrap_or(command.get_name())
+        .replace('-', " ");
     let mut repeated = Vec::new();
     let own = command.mut_args(|argument| {
         // The top of the page describes the common options.
         if argument.is_global_set() || argument.is_hide_set() || argument.get_id() == "help" {
             return argument.hide(true);
         }
-        let is_same =
-            |other: &Arg| other.get_id() == argument.get_id() && other.get_help() == argument.get_help();
-        if let Some(long) = argument.get_long().filter(|_| described.iter().any(is_same)) {
+        let is_same = |other: &Arg| {
+            other.get_id() == argument.get_id() && other.get_help() == argument.get_help()
+        };
+        if let Some(long) = argument
+            .get_long()
+            .filter(|_| described.iter().any(is_same))
+        {
             repeated.push(format!("--{long}"));
             return argument.hide(true);
         }
@@ -80,14 +90,28 @@ fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> 
         man.render_options_section(&mut text)?;
     }
     let text = String::from_utf8_lossy(&text);
-    let lines = text.lines().map(|line| if line.starts_with(".SH ") { ".PP" } else { line });
-    Ok(format!(".SS \"{title}\"\n{}\n{repeated}", lines.collect::<Vec<_>>().join("\n")))
+    let lines = text.lines().map(|line| {
+        if line.starts_with(".SH ") {
+            ".PP"
+        } else {
+            line
+        }
+    });
+    Ok(format!(
+        ".SS \"{title}\"\n{}\n{repeated}",
+        lines.collect::<Vec<_>>().join("\n")
+    ))
 }
 
 fn table(title: &str, rows: Table) -> String {
     let mut section = format!(".SH \"{title}\"\n");
     for (word, meaning) in rows {
-        let _ = write!(section, ".TP\n\\fB{}\\fR\n{}\n", escaped(word), escaped(meaning));
+        let _ = write!(
+            section,
+            ".TP\n\\fB{}\\fR\n{}\n",
+            escaped(word),
+            escaped(meaning)
+        );
     }
     section
 }
@@ -96,15 +120,23 @@ fn examples() -> String {
     let mut section = ".SH EXAMPLES\n".to_owned();
     for example in EXAMPLES {
         let purpose = escaped(example.purpose);
-        let _ = write!(section, ".PP\n{purpose}\n.PP\n.RS 4\n.nf\n{}\n.fi\n.RE\n", escaped(example.script));
+        let _ = write!(
+            section,
+            ".PP\n{purpose}\n.PP\n.RS 4\n.nf\n{}\n.fi\n.RE\n",
+            escaped(example.script)
+        );
     }
     section
 }
 
-/// Escapes text for roff. A reader must be able to copy commands from the page, and no line may become a
-/// request.
+/// Escapes text for roff. A reader must be able to copy commands from the page, and no line may
+/// become a request.
 fn escaped(text: &str) -> String {
-    let text = text.replace('\\', "\\e").replace('-', "\\-").replace('\'', "\\(aq").replace('`', "\\(ga");
+    let text = text
+        .replace('\\', "\\e")
+        .replace('-', "\\-")
+        .replace('\'', "\\(aq")
+        .replace('`', "\\(ga");
     let text = text.replace('~', "\\(ti").replace('^', "\\(ha");
     let lines = text.lines().map(|line| match line.starts_with('.') {
         true => format!("\\&{line}"),

@@ -1,6 +1,6 @@
-//! `once`: runs a command once at each scheduled time, or in each period, over all machines. It checks the
-//! record of the last run, takes the lock, checks again, and runs the command as `run` does. Then it records
-//! the run.
+//! `once`: runs a command once at each scheduled time, or in each period, over all machines. It
+//! checks the record of the last run, takes the lock, checks again, and runs the command as `run`
+//! does. Then it records the run.
 
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
@@ -41,9 +41,18 @@ pub(crate) async fn once(
             run.at_least.is_some(),
             "--at-least is for `run`; `once` already runs the command once in each period",
         ),
-        (run.acquire.shared, "--shared is for `run`; `once` runs its command on one machine"),
-        (!run.and.is_empty(), "--and is for `run`; `once` runs its command under one lock"),
-        (run.slots.is_some(), "--slots is for `run`; `once` runs its command under one lock"),
+        (
+            run.acquire.shared,
+            "--shared is for `run`; `once` runs its command on one machine",
+        ),
+        (
+            !run.and.is_empty(),
+            "--and is for `run`; `once` runs its command under one lock",
+        ),
+        (
+            run.slots.is_some(),
+            "--slots is for `run`; `once` runs its command under one lock",
+        ),
     ] {
         if is_given {
             return Err(Failure::usage(why));
@@ -52,10 +61,16 @@ pub(crate) async fn once(
     let job = job(fleet, args).for_this_call()?;
     let refused = |error| refused(error, fleet, args);
     // If the job is done already, this call does not wait for the lock.
-    let Some(call) = signals.or_signal(async { job.call().await.map_err(refused) }).await? else {
+    let Some(call) = signals
+        .or_signal(async { job.call().await.map_err(refused) })
+        .await?
+    else {
         return signals.or_signal(skipped(&job, fleet, args, report)).await;
     };
-    let policy = HoldPolicy::Renewed { at_least: None, at_most: run.max_hold };
+    let policy = HoldPolicy::Renewed {
+        at_least: None,
+        at_most: run.max_hold,
+    };
     let guard = tokio::select! {
         biased;
         guard = acquire(fleet, &run.name, &run.acquire, policy, signals, report) => {
@@ -65,12 +80,21 @@ pub(crate) async fn once(
     };
     let begun = async {
         // The record of --at-most-once would stand for a run that cannot begin.
-        let failure = match (guard, args.at_most_once.then(|| certain_failure(&run.command)).flatten()) {
+        let failure = match (
+            guard,
+            args.at_most_once
+                .then(|| certain_failure(&run.command))
+                .flatten(),
+        ) {
             (Some(guard), None) => return call.begin_under(guard).await.map_err(refused),
             (Some(_), Some(failure)) => failure,
             (None, _) => left_to_next_call(args),
         };
-        if call.is_done().await.unwrap_or(false) { Ok(None) } else { Err(failure) }
+        if call.is_done().await.unwrap_or(false) {
+            Ok(None)
+        } else {
+            Err(failure)
+        }
     };
     let Some(mut turn) = signals.or_signal(begun).await? else {
         return signals.or_signal(skipped(&job, fleet, args, report)).await;
@@ -114,7 +138,10 @@ pub(crate) async fn once(
         Ok(()) => tokio::join!(release(guards, run, &ended), noting).0,
         Err(error) => {
             let name = &run.name;
-            let message = format!("{name:?} has succeeded, but may run again: {}", with_next_step(&error));
+            let message = format!(
+                "{name:?} has succeeded, but may run again: {}",
+                with_next_step(&error)
+            );
             report.warning("not_recorded", &message);
             Ok(())
         }
@@ -142,10 +169,16 @@ fn why_it_failed(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)
 /// Tells a scheduled call that gave up during an outage how it could outlast the next one.
 fn with_advice_to_wait(failure: Failure, fleet: &Fleet, args: &OnceArgs) -> Failure {
     let has_limit = args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once();
-    if has_limit || args.schedule.is_none() || failure.exit != Exit::NoQuorum || !failure.needs_doctor() {
+    if has_limit
+        || args.schedule.is_none()
+        || failure.exit != Exit::NoQuorum
+        || !failure.needs_doctor()
+    {
         return failure;
     }
-    fleet.advise(failure).with(", and pass --wait so that a job outlasts an outage")
+    fleet
+        .advise(failure)
+        .with(", and pass --wait so that a job outlasts an outage")
 }
 
 fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
@@ -167,15 +200,22 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
     }
     let job = match &args.schedule {
         Some(schedule) => fleet.redsync.once_at(&args.run.name, schedule),
-        None => fleet.redsync.once(&args.run.name, args.every.unwrap_or_default()),
+        None => fleet
+            .redsync
+            .once(&args.run.name, args.every.unwrap_or_default()),
     };
     let job = job.with(options);
-    let job = if args.at_most_once { job.at_most_once() } else { job };
-    args.unknown.map_or(job.clone(), |runs| job.run_if_unknown(runs))
+    let job = if args.at_most_once {
+        job.at_most_once()
+    } else {
+        job
+    };
+    args.unknown
+        .map_or(job.clone(), |runs| job.run_if_unknown(runs))
 }
 
-/// Completes when this call has waited behind others for `limit`. The next callers then take over, so that
-/// processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
+/// Completes when this call has waited behind others for `limit`. The next callers then take over,
+/// so that processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
 async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
     if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
@@ -183,9 +223,14 @@ async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
     sleep(limit).await;
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
     while let Ok(inspection) = fleet.redsync.inspect(&args.run.name).await {
-        let withheld = Withheld::of(&inspection, fleet.restart_guard_for(args.run.acquire.expiry()));
-        let voters =
-            inspection.nodes().iter().filter(|node| node.answer.is_ok() && withheld.vote(node).is_none());
+        let withheld = Withheld::of(
+            &inspection,
+            fleet.restart_guard_for(args.run.acquire.expiry()),
+        );
+        let voters = inspection
+            .nodes()
+            .iter()
+            .filter(|node| node.answer.is_ok() && withheld.vote(node).is_none());
         if voters.count() >= fleet.majority() && !matches!(inspection.state(), LockState::Free) {
             return;
         }
@@ -195,18 +240,35 @@ async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
 }
 
 fn left_to_next_call(args: &OnceArgs) -> Failure {
-    let exit = args.run.acquire.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict);
+    let exit = args
+        .run
+        .acquire
+        .conflict_exit_code
+        .map_or(Exit::Taken, Exit::Conflict);
     let how_long = match args.every {
         Some(period) => format!("for a whole period of {}", in_words(period)),
         None => "until the next scheduled time".to_owned(),
     };
-    Failure::new(exit, "taken", format!("{:?} is not done, and its lock was taken {how_long}", args.run.name))
-        .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
+    Failure::new(
+        exit,
+        "taken",
+        format!(
+            "{:?} is not done, and its lock was taken {how_long}",
+            args.run.name
+        ),
+    )
+    .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
 }
 
 /// Explains `error`. Nodes that lost their data get one sentence together.
 fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
-    if matches!(error, Error::NoQuorum { is_about_record: true, .. }) {
+    if matches!(
+        error,
+        Error::NoQuorum {
+            is_about_record: true,
+            ..
+        }
+    ) {
         return error.into();
     }
     let wait = |node: &NodeError| match node {
@@ -216,10 +278,13 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
     let mut waits: Vec<Duration> = error.nodes().iter().filter_map(wait).collect();
     waits.sort_unstable();
     let (total, tolerated) = (fleet.size(), fleet.tolerated());
-    // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes are the
-    // cause.
+    // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes
+    // are the cause.
     let lacking = error.nodes().len().saturating_sub(tolerated);
-    let wait = lacking.checked_sub(1).and_then(|index| waits.get(index)).filter(|_| args.unknown.is_none());
+    let wait = lacking
+        .checked_sub(1)
+        .and_then(|index| waits.get(index))
+        .filter(|_| args.unknown.is_none());
     let failure = Failure::from(error);
     let Some(wait) = wait else { return failure };
     let nodes = match total {
@@ -238,18 +303,29 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
 }
 
 /// Says why the command does not run.
-async fn skipped(job: &Once, fleet: &Fleet, args: &OnceArgs, report: &Report) -> Result<Exit, Failure> {
+async fn skipped(
+    job: &Once,
+    fleet: &Fleet,
+    args: &OnceArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let (name, last) = (&args.run.name, job.last_run().await.ok().flatten());
-    let is_guess = last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
+    let is_guess =
+        last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
     let message = match &last {
         Some(last) if last.has_other_schedule => format!(
             "{name:?} is skipped, because it ran on {} under another schedule; if these are two jobs, give each its own name",
             holder::who(&last.holder)
         ),
         Some(LastRun { holder, due_in, .. }) => {
-            let when = holder.since().map(|since| format!(" {}", ago(since, now_in_millis())));
+            let when = holder
+                .since()
+                .map(|since| format!(" {}", ago(since, now_in_millis())));
             let (who, due_in) = (holder::who(holder), in_words(*due_in));
-            format!("{name:?} ran on {who}{}; it is due again in {due_in}", when.unwrap_or_default())
+            format!(
+                "{name:?} ran on {who}{}; it is due again in {due_in}",
+                when.unwrap_or_default()
+            )
         }
         None if is_guess => format!(
             "{name:?} is skipped, because --unknown skip says so: the nodes may have forgotten that it has run"
@@ -257,23 +333,34 @@ async fn skipped(job: &Once, fleet: &Fleet, args: &OnceArgs, report: &Report) ->
         None => format!("{name:?} ran while this call waited; it is due again"),
     };
     let holder = last.as_ref().map(|last| &last.holder);
-    let mut facts = json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
+    let mut facts =
+        json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
     holder::add_to(&mut facts, holder);
 
-    // A guess may be wrong, and an edited schedule looks the same as two jobs with one name. So -q reports
-    // these skips, but only once for each skipped run.
+    // A guess may be wrong, and an edited schedule looks the same as two jobs with one name. So -q
+    // reports these skips, but only once for each skipped run.
     let is_doubtful = is_guess || last.as_ref().is_some_and(|last| last.has_other_schedule);
     let is_news = is_doubtful && {
-        let subject = format!("{} {}{name} {:?}", fleet.location(), fleet.prefix, args.schedule);
+        let subject = format!(
+            "{} {}{name} {:?}",
+            fleet.location(),
+            fleet.prefix,
+            args.schedule
+        );
         let skip = format!("{is_guess} {:?}", number_of_run(job, args));
         risks::is_new("skipped", &subject, &skip, report)
     };
-    Report { quiet: report.quiet && !is_news, ..*report }.note_with("skipped", &message, facts);
+    Report {
+        quiet: report.quiet && !is_news,
+        ..*report
+    }
+    .note_with("skipped", &message, facts);
 
     Ok(args.skipped.map_or(Exit::Success, Exit::Conflict))
 }
 
-/// Identifies the run that this call is for: by its scheduled time, or by the count of periods since 1970.
+/// Identifies the run that this call is for: by its scheduled time, or by the count of periods
+/// since 1970.
 fn number_of_run(job: &Once, args: &OnceArgs) -> Option<u64> {
     match args.every {
         Some(period) => (now_in_millis() / 1000).checked_div(period.as_secs()),

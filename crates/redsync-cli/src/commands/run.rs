@@ -1,4 +1,5 @@
-//! `run`: takes the lock, runs a command under it, and releases it. `lead` and `once` use the same steps.
+//! `run`: takes the lock, runs a command under it, and releases it. `lead` and `once` use the same
+//! steps.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -28,7 +29,9 @@ pub(crate) async fn run(
     report: &Report,
 ) -> Result<Exit, Failure> {
     if args.acquire.shared && !args.and.is_empty() {
-        return Err(Failure::usage("--shared takes one lock; it cannot be used with --and"));
+        return Err(Failure::usage(
+            "--shared takes one lock; it cannot be used with --and",
+        ));
     }
     let (guards, watchdog) = lock(fleet, args, signals, report).await?;
     let held = RunLock::new(&guards, watchdog, args, report);
@@ -60,7 +63,12 @@ pub(crate) async fn release(
 ) -> Result<(), Error> {
     match ended {
         // Requests of the command may still be under way. The lock delay is for them.
-        Ok(Ended::ByRedsync(_)) if args.acquire.lock_delay.is_some_and(|delay| !delay.is_zero()) => {
+        Ok(Ended::ByRedsync(_))
+            if args
+                .acquire
+                .lock_delay
+                .is_some_and(|delay| !delay.is_zero()) =>
+        {
             drop(guards.into_leases());
             Ok(())
         }
@@ -122,7 +130,10 @@ pub(crate) async fn exit(
                 error => error.to_string(),
             };
             let name = error.name().map_or(&*args.name, LockName::as_str);
-            report.warning("lost", &format!("lock {name:?} was lost while the command ran: {why}"));
+            report.warning(
+                "lost",
+                &format!("lock {name:?} was lost while the command ran: {why}"),
+            );
             Ok(match args.on_lost {
                 OnLost::Terminate => Exit::Lost,
                 OnLost::Warn => exit_without_lock(status),
@@ -142,20 +153,25 @@ pub(crate) async fn exit(
     }
 }
 
-/// Takes the locks. Starts the watchdog while the first request is in flight, because starting a program
-/// takes about as long.
+/// Takes the locks. Starts the watchdog while the first request is in flight, because starting a
+/// program takes about as long.
 async fn lock(
     fleet: &Fleet,
     args: &RunArgs,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<(Guards, Watchdog), Failure> {
-    let policy = HoldPolicy::Renewed { at_least: args.at_least, at_most: args.max_hold };
+    let policy = HoldPolicy::Renewed {
+        at_least: args.at_least,
+        at_most: args.max_hold,
+    };
     let mut locking = pin!(async {
         match args.slots {
             Some(slots) => acquire_slots(fleet, args, slots, policy, signals, report).await,
             None if args.and.is_empty() => {
-                acquire(fleet, &args.name, &args.acquire, policy, signals, report).await.map(Guards::from)
+                acquire(fleet, &args.name, &args.acquire, policy, signals, report)
+                    .await
+                    .map(Guards::from)
             }
             None => acquire_all(fleet, args.names(), &args.acquire, policy, signals, report).await,
         }
@@ -173,8 +189,8 @@ async fn lock(
     Ok((guards, watchdog))
 }
 
-/// Starts the process that enforces the deadline if redsync stalls or is killed, unless the command may
-/// outlive its lock.
+/// Starts the process that enforces the deadline if redsync stalls or is killed, unless the command
+/// may outlive its lock.
 pub(crate) fn watchdog(args: &RunArgs, report: &Report) -> Watchdog {
     match args.on_lost {
         OnLost::Terminate => Watchdog::start(args.acquire.expiry(), report),
@@ -183,13 +199,18 @@ pub(crate) fn watchdog(args: &RunArgs, report: &Report) -> Watchdog {
 }
 
 fn exit_without_lock(status: ExitStatus) -> Exit {
-    if status.success() { Exit::Lost } else { Exit::Command(status) }
+    if status.success() {
+        Exit::Lost
+    } else {
+        Exit::Command(status)
+    }
 }
 
-/// True if a failed release proves that the lock was lost: the guard says so, or every node that did not
-/// release it has replied.
+/// True if a failed release proves that the lock was lost: the guard says so, or every node that
+/// did not release it has replied.
 pub(crate) fn is_certain_loss(error: &Error) -> bool {
-    let silent = |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });
+    let silent =
+        |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });
     match error.kind() {
         ErrorKind::Lost => true,
         ErrorKind::AlreadyExpired | ErrorKind::Taken => !error.nodes().iter().any(silent),

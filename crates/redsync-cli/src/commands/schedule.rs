@@ -16,9 +16,14 @@ pub(crate) fn schedule(args: &ScheduleArgs, report: &Report) -> Result<Exit, Fai
 
     let mut lines = Vec::new();
     for (time, local) in &times {
-        lines.push(format!("{local}  {}  {}", utc(time.as_secs() * 1_000), relative(*time, now)));
+        lines.push(format!(
+            "{local}  {}  {}",
+            utc(time.as_secs() * 1_000),
+            relative(*time, now)
+        ));
     }
-    let in_json = || json!({ "times": times.iter().map(|(time, _)| time.as_secs()).collect::<Value>() });
+    let in_json =
+        || json!({ "times": times.iter().map(|(time, _)| time.as_secs()).collect::<Value>() });
     report.result(lines.join("\n"), in_json)?;
     Ok(Exit::Success)
 }

@@ -20,7 +20,11 @@ use crate::store::local_store::LocalStore;
 use crate::store::nodes::Fleet;
 use crate::text::names;
 
-pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn status(
+    fleet: &Fleet,
+    args: &StatusArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let (inspection, slots, (last_run, runs)) = tokio::join!(
         fleet.redsync.inspect(&args.name),
         Slots::of(fleet, &args.name),
@@ -28,7 +32,10 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
     );
     let inspection = inspection?;
     // The expiry of the next client is unknown. Assumes the default.
-    let withheld = Withheld::of(&inspection, fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY));
+    let withheld = Withheld::of(
+        &inspection,
+        fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
+    );
     let state = match &slots {
         Some(slots) => State::of(&inspection, &withheld).with(slots),
         None => State::of(&inspection, &withheld),
@@ -62,10 +69,20 @@ pub(crate) async fn status(fleet: &Fleet, args: &StatusArgs, report: &Report) ->
 }
 
 /// Returns the last run of the job with this name, and the lines about that job.
-async fn job_history(fleet: &Fleet, args: &StatusArgs, report: &Report) -> (Option<ScheduledRun>, String) {
+async fn job_history(
+    fleet: &Fleet,
+    args: &StatusArgs,
+    report: &Report,
+) -> (Option<ScheduledRun>, String) {
     // Scripts that poll do not need the notes of a job, or a scan for the records of --every.
     let is_for_script = report.json || args.exit_code;
-    let job = async { if is_for_script { None } else { fleet.redsync.job(&args.name).await.ok() } };
+    let job = async {
+        if is_for_script {
+            None
+        } else {
+            fleet.redsync.job(&args.name).await.ok()
+        }
+    };
     let (mut records, job) = tokio::join!(ScheduledRun::all(fleet, &args.name), job);
     let last_run = records.pop();
 
@@ -73,7 +90,11 @@ async fn job_history(fleet: &Fleet, args: &StatusArgs, report: &Report) -> (Opti
         (Some(run), Some(Some(job))) => {
             // The schedule may have been edited since that run.
             let is_healthy = matches!(job.state(Duration::MAX), JobState::Ok);
-            let next = if is_healthy { job.next.as_secs() } else { run.time.until };
+            let next = if is_healthy {
+                job.next.as_secs()
+            } else {
+                run.time.until
+            };
             run.in_text(next) + &jobs::status_lines(&job)
         }
         (None, Some(Some(job))) => jobs::status_lines(&job),
@@ -83,7 +104,11 @@ async fn job_history(fleet: &Fleet, args: &StatusArgs, report: &Report) -> (Opti
         // The job was taken off the list, perhaps because it has moved to --every.
         (Some(run), Some(None)) => {
             let runs = run_records::last_runs(fleet, &args.name).await;
-            if runs.is_empty() { run.in_text(run.time.until) } else { runs }
+            if runs.is_empty() {
+                run.in_text(run.time.until)
+            } else {
+                runs
+            }
         }
     };
     (last_run, text)
@@ -112,7 +137,8 @@ impl State {
         }
     }
 
-    /// The state of a semaphore with these slots. `self` is that of its own name, which a waiter may hold.
+    /// The state of a semaphore with these slots. `self` is that of its own name, which a waiter
+    /// may hold.
     fn with(self, slots: &Slots) -> Self {
         match self {
             Self::Unknown => self,
@@ -135,8 +161,15 @@ impl State {
 
 fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> String {
     let total = inspection.nodes().len();
-    let failed = inspection.nodes().iter().filter(|node| node.answer.is_err()).count();
-    let is_withheld = inspection.nodes().iter().any(|node| withheld.vote(node).is_some());
+    let failed = inspection
+        .nodes()
+        .iter()
+        .filter(|node| node.answer.is_err())
+        .count();
+    let is_withheld = inspection
+        .nodes()
+        .iter()
+        .any(|node| withheld.vote(node).is_some());
     let fence = FenceState::of(inspection);
     let name = names::shown(name);
     let mut text = match (State::of(inspection, withheld), inspection.holder()) {
@@ -206,16 +239,23 @@ fn in_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Valu
     object["readers"] = readers.iter().map(holder::reader_in_json).collect();
     object["fence"] = json!(FenceState::of(inspection).fence());
     let queue = Queue::of(inspection);
-    let has_answer = inspection.nodes().iter().any(|report| report.answer.is_ok());
-    object["waiting"] = if has_answer { queue.waiting_in_json() } else { Value::Null };
+    let has_answer = inspection
+        .nodes()
+        .iter()
+        .any(|report| report.answer.is_ok());
+    object["waiting"] = if has_answer {
+        queue.waiting_in_json()
+    } else {
+        Value::Null
+    };
     object["queue"] = queue.in_json();
     // An alias of `queue`, which scripts rely on.
     object["line"] = object["queue"].clone();
     object
 }
 
-/// `withheld` is true if the node's vote does not count. `withheld_for_ms` says for how much longer, if that
-/// is known.
+/// `withheld` is true if the node's vote does not count. `withheld_for_ms` says for how much
+/// longer, if that is known.
 fn node_in_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>) -> Value {
     let (state, holder, error) = match &report.answer {
         Ok(None) => ("free", None, None),

@@ -29,14 +29,14 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts the command with the lock and `variables` in its environment. On Linux, the kernel sends it
-    /// SIGTERM if redsync dies, unless the command may outlive its lock.
+    /// Starts the command with the lock and `variables` in its environment. On Linux, the kernel
+    /// sends it SIGTERM if redsync dies, unless the command may outlive its lock.
     ///
-    /// The command leads its own process group, so that signals reach it and its children, but no other
-    /// process.
+    /// The command leads its own process group, so that signals reach it and its children, but no
+    /// other process.
     ///
-    /// SAFETY RULE (protocol §11): to the kernel, the *thread* that forks is the parent. This thread must
-    /// live as long as redsync, so only the main thread may call this.
+    /// SAFETY RULE (protocol §11): to the kernel, the *thread* that forks is the parent. This
+    /// thread must live as long as redsync, so only the main thread may call this.
     pub(crate) fn spawn(
         args: &RunArgs,
         guards: &Guards,
@@ -45,17 +45,21 @@ impl Child {
         report: &Report,
     ) -> Result<Self, Failure> {
         let (command, on_lost) = (&args.command, args.on_lost);
-        let (name, arguments) =
-            command.split_first().ok_or_else(|| Failure::usage("the command is missing"))?;
-        // Searches PATH before the fork, to keep the time until exec(2) short. Until then, the child has
-        // redsync's signal handlers, which would swallow the parent-death signal.
+        let (name, arguments) = command
+            .split_first()
+            .ok_or_else(|| Failure::usage("the command is missing"))?;
+        // Searches PATH before the fork, to keep the time until exec(2) short. Until then, the
+        // child has redsync's signal handlers, which would swallow the parent-death signal.
         let mut start = Command::new(setuid::find_in_path(name).unwrap_or_else(|| name.into()));
         start.arg0(name).args(arguments);
         environment::describe(args, guards, &mut start);
         start.envs(variables.iter().map(|(name, value)| (name, value)));
         setuid::warn_if_setuid(command, report);
         shell_text::warn_of_background(command, report);
-        let token = args.in_order(guards).first().map_or(NO_TOKEN, |first| random_digits(first.token()));
+        let token = args
+            .in_order(guards)
+            .first()
+            .map_or(NO_TOKEN, |first| random_digits(first.token()));
         let search = Search::before_command(token);
         // redsync may have been stopped since it got the lock.
         if let Some(lost) = guards.iter().find(|guard| !guard.is_valid()) {
@@ -66,11 +70,16 @@ impl Child {
         let process = sys::spawn(start, name, on_lost == OnLost::Terminate);
         let process = process.map_err(|error| start_failure(command, &error))?;
         let leader = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let leader = leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
+        let leader =
+            leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
         // Without delay: until the watchdog has the pid, it can find the command only by its token.
         watchdog.watch(leader);
         let group = Group::of(leader);
-        Ok(Self { process, group, tree: search.with_command(group) })
+        Ok(Self {
+            process,
+            group,
+            tree: search.with_command(group),
+        })
     }
 
     /// Waits for the command to end, and reaps it. Cancel safe.

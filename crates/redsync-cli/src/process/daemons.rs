@@ -1,11 +1,11 @@
 //! Tells the command's daemons from its work.
 //!
-//! A *daemon* is an orphan in another session, such as an ssh agent or a service that a script has started.
-//! Nobody waits for it, so after Ctrl-C, a hang-up or a crash it runs on without the lock.
+//! A *daemon* is an orphan in another session, such as an ssh agent or a service that a script has
+//! started. Nobody waits for it, so after Ctrl-C, a hang-up or a crash it runs on without the lock.
 //!
-//! SAFETY RULE (protocol §11): a process that a signal has made an orphan is still work. redsync learns of
-//! the signal only afterwards, so an orphan counts from the look after the one that found it, and the looks
-//! end with the first signal.
+//! SAFETY RULE (protocol §11): a process that a signal has made an orphan is still work. redsync
+//! learns of the signal only afterwards, so an orphan counts from the look after the one that found
+//! it, and the looks end with the first signal.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -31,7 +31,12 @@ pub(crate) struct Daemons {
 impl Daemons {
     pub(crate) fn of(tree: Tree) -> Self {
         let next_look = Some(next_tick(LONGEST_TICK));
-        Self { tree, daemons: Rc::default(), detached: Vec::new(), next_look }
+        Self {
+            tree,
+            daemons: Rc::default(),
+            detached: Vec::new(),
+            next_look,
+        }
     }
 
     /// The tree without its daemons. It follows later changes of the list.
@@ -43,10 +48,17 @@ impl Daemons {
     pub(crate) async fn look(&mut self) -> Infallible {
         while let Some(next) = self.next_look {
             SystemClock.sleep_until(next).await;
-            self.daemons.replace(std::mem::replace(&mut self.detached, self.tree.detached()));
-            let has_new = self.detached.iter().any(|process| !self.daemons.borrow().contains(process));
-            self.next_look =
-                Some(if has_new { SystemClock.now() + SECOND_LOOK } else { next_tick(LONGEST_TICK) });
+            self.daemons
+                .replace(std::mem::replace(&mut self.detached, self.tree.detached()));
+            let has_new = self
+                .detached
+                .iter()
+                .any(|process| !self.daemons.borrow().contains(process));
+            self.next_look = Some(if has_new {
+                SystemClock.now() + SECOND_LOOK
+            } else {
+                next_tick(LONGEST_TICK)
+            });
         }
         pending().await
     }
@@ -63,5 +75,6 @@ impl Daemons {
     }
 }
 
-/// The time from the look that finds an orphan to the next. With a tick, that is the manual's "second".
+/// The time from the look that finds an orphan to the next. With a tick, that is the manual's
+/// "second".
 const SECOND_LOOK: Duration = Duration::from_millis(350);

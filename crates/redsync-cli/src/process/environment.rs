@@ -18,20 +18,30 @@ const SLOT: &str = "REDSYNC_SLOT";
 pub(crate) fn describe(args: &RunArgs, guards: &Guards, command: &mut Command) {
     // The fences and slots of enclosing locks do not apply to these.
     let is_of_others = |name: &String| name.starts_with(FENCE) || name == SLOT;
-    let others = env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(is_of_others);
+    let others = env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(is_of_others);
     others.for_each(|name| _ = command.env_remove(name));
     let in_order = args.in_order(guards);
     if let Some(first) = in_order.first() {
-        command.env(NAME, &args.name).env(TOKEN, first.token().as_str());
+        command
+            .env(NAME, &args.name)
+            .env(TOKEN, first.token().as_str());
     }
-    let slots: Vec<String> =
-        guards.iter().filter_map(|guard| Some(guard.name().slot_number()?.to_string())).collect();
+    let slots: Vec<String> = guards
+        .iter()
+        .filter_map(|guard| Some(guard.name().slot_number()?.to_string()))
+        .collect();
     if !slots.is_empty() {
         command.env(SLOT, slots.join(" "));
     }
     for (number, guard) in in_order.into_iter().enumerate() {
         let fence = guard.lease().fence();
-        let variable = if number == 0 { FENCE.to_owned() } else { format!("{FENCE}_{}", number + 1) };
+        let variable = if number == 0 {
+            FENCE.to_owned()
+        } else {
+            format!("{FENCE}_{}", number + 1)
+        };
         fence.map(|fence| command.env(variable, fence.to_string()));
     }
     for (variable, value) in &args.inherited {

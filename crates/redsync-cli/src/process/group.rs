@@ -1,7 +1,8 @@
 //! The command's process group.
 //!
-//! kill(2) succeeds as soon as one member gets the signal. It returns EPERM only if redsync may signal none
-//! of them. So members that run as another user (setuid, sudo) are found in the list of processes.
+//! kill(2) succeeds as soon as one member gets the signal. It returns EPERM only if redsync may
+//! signal none of them. So members that run as another user (setuid, sudo) are found in the list of
+//! processes.
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -21,11 +22,14 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn of(leader: Pid) -> Self {
-        Self { leader, started: Process::of(leader).map(|leader| leader.started) }
+        Self {
+            leader,
+            started: Process::of(leader).map(|leader| leader.started),
+        }
     }
 
-    /// True if the group has ended, and its id was reused for another process. That can happen while redsync
-    /// waits for processes outside the group.
+    /// True if the group has ended, and its id was reused for another process. That can happen
+    /// while redsync waits for processes outside the group.
     pub(crate) fn is_replaced(self) -> bool {
         self.started.is_some_and(|started| {
             Process::of(self.leader).is_some_and(|now| !now.may_have_started_at(started))
@@ -46,8 +50,8 @@ impl Group {
         send_to(outside, signal);
     }
 
-    /// Does the same with SIGKILL. SIGCONT follows, because su and sudo stop when their child does, and
-    /// redsync may lack the permission to kill them.
+    /// Does the same with SIGKILL. SIGCONT follows, because su and sudo stop when their child does,
+    /// and redsync may lack the permission to kill them.
     pub(crate) fn kill_with(self, outside: &[Identity]) {
         self.send_with(outside, Signal::KILL);
         self.send_with(outside, Signal::CONT);
@@ -60,8 +64,8 @@ impl Group {
         test_kill_process_group(self.leader) == Err(Errno::SRCH)
     }
 
-    /// True if the group has members, and redsync may signal none of them. On macOS, also true for a group of
-    /// zombies.
+    /// True if the group has members, and redsync may signal none of them. On macOS, also true for
+    /// a group of zombies.
     pub(crate) fn is_forbidden(self) -> bool {
         test_kill_process_group(self.leader) == Err(Errno::PERM)
     }
@@ -76,7 +80,10 @@ pub(crate) fn send_to(processes: &[Identity], signal: Signal) {
 
 /// The command in messages, with its process ids: `the command (pid 4711)`.
 pub(crate) fn named(pids: &[Pid]) -> String {
-    let numbers: Vec<String> = pids.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
+    let numbers: Vec<String> = pids
+        .iter()
+        .map(|pid| pid.as_raw_nonzero().to_string())
+        .collect();
     let word = if pids.len() == 1 { "pid" } else { "pids" };
     format!("the command ({word} {})", numbers.join(", "))
 }
@@ -89,7 +96,12 @@ pub(crate) fn listed(pids: &[Pid]) -> String {
         None => format!("pid {}", pid.as_raw_nonzero()),
     };
     let more = (pids.len() > MOST).then(|| format!("and {} more", pids.len() - MOST));
-    pids.iter().take(MOST).map(one).chain(more).collect::<Vec<_>>().join(", ")
+    pids.iter()
+        .take(MOST)
+        .map(one)
+        .chain(more)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 pub(crate) fn is_forbidden(pid: Pid) -> bool {

@@ -1,7 +1,7 @@
 //! Job control: forwards signals to the command, and handles Ctrl-Z, `fg` and `bg`.
 //!
-//! The shell sees only redsync, while the command has a process group of its own. The two stop and continue
-//! together, because a stopped redsync does not renew the lock.
+//! The shell sees only redsync, while the command has a process group of its own. The two stop and
+//! continue together, because a stopped redsync does not renew the lock.
 
 use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
@@ -35,7 +35,8 @@ pub(crate) struct Job {
     listener: Option<KeyListener>,
     /// When the key listener starts. The delay saves short commands the cost of that process.
     listens_from: Option<Instant>,
-    /// The signals that redsync has forwarded, and that may have ended the command before its children.
+    /// The signals that redsync has forwarded, and that may have ended the command before its
+    /// children.
     forwarded: Vec<Signal>,
     /// The last signal that the terminal has sent to the command.
     received: Option<Signal>,
@@ -43,8 +44,8 @@ pub(crate) struct Job {
     was_interrupted: bool,
     /// The key that ended the command, until redsync passes it on to its own group.
     key: Option<Signal>,
-    /// Until this time, a SIGSTOP of the command is assumed to come from the watchdog, which will continue
-    /// it.
+    /// Until this time, a SIGSTOP of the command is assumed to come from the watchdog, which will
+    /// continue it.
     ignores_stop_until: Option<Instant>,
     /// True once the command itself has ended. Processes that it started may still run.
     has_ended: bool,
@@ -72,7 +73,8 @@ pub(crate) enum Cause {
 }
 
 impl Job {
-    /// Creates the job of a command that has just started, and gives it the terminal if it needs one.
+    /// Creates the job of a command that has just started, and gives it the terminal if it needs
+    /// one.
     pub(crate) fn new(tree: Tree, signals: JobSignals, held: &RunLock<'_>) -> Self {
         let (command, terminal) = (tree.group, Terminal::open(tree.group.leader));
         let listens_from = terminal.as_ref().map(|_| Instant::now() + SHORT_COMMAND);
@@ -121,12 +123,15 @@ impl Job {
 
     /// Of the signals that end a job, only those that a terminal may have sent spare the daemons.
     fn include_daemons_in(&mut self, signal: Signal) {
-        if TERMINATING.contains(&signal) && !(self.has_terminal() && TERMINAL_SIGNALS.contains(&signal)) {
+        if TERMINATING.contains(&signal)
+            && !(self.has_terminal() && TERMINAL_SIGNALS.contains(&signal))
+        {
             self.daemons.count_as_work();
         }
     }
 
-    /// Sends a signal to the processes that it is meant for. Warns about those that redsync may not signal.
+    /// Sends a signal to the processes that it is meant for. Warns about those that redsync may not
+    /// signal.
     fn send(&mut self, signal: Signal) {
         let (work, is_for_command) = (self.work(), self.is_command_only && !self.has_ended);
         let mut forbidden = work.forbidden();
@@ -137,7 +142,8 @@ impl Job {
             work.kill(&[]);
         } else if TERMINATING.contains(&signal) {
             work.send(signal);
-            // The listener has received this signal too, and would report it as one from the terminal.
+            // The listener has received this signal too, and would report it as one from the
+            // terminal.
             self.replace_listener();
         } else {
             self.command.send(signal);
@@ -158,7 +164,8 @@ impl Job {
     /// Sends the signal of `--ask-signal` or `--warn-signal`.
     pub(crate) fn notify(&mut self, signal: Signal) {
         if TERMINATING.contains(&signal) {
-            // These signals may end a shell, whose children would otherwise run on after the release.
+            // These signals may end a shell, whose children would otherwise run on after the
+            // release.
             self.daemons.count_as_work();
             self.send(signal);
         } else {
@@ -176,11 +183,14 @@ impl Job {
     /// Waits until the caller has to act. Cancel safe.
     pub(crate) async fn next(&mut self) -> Action {
         loop {
-            // Without a terminal, no shell waits for the job to stop, so redsync does not follow a stopped
-            // command.
-            if let (Some(terminal), State::Stopped(by)) = (&mut self.terminal, state(self.command.leader))
+            // Without a terminal, no shell waits for the job to stop, so redsync does not follow a
+            // stopped command.
+            if let (Some(terminal), State::Stopped(by)) =
+                (&mut self.terminal, state(self.command.leader))
                 && !(by == Signal::STOP
-                    && self.ignores_stop_until.is_some_and(|until| Instant::now() < until))
+                    && self
+                        .ignores_stop_until
+                        .is_some_and(|until| Instant::now() < until))
             {
                 let needs_terminal = [Signal::TTIN, Signal::TTOU].contains(&by);
                 if !(needs_terminal && terminal.lend()) {
@@ -198,7 +208,9 @@ impl Job {
                 never = self.daemons.look() => match never {},
             };
             match signal {
-                JobSignal::WindowChanged if self.is_command_only => self.send_to_command(Signal::WINCH),
+                JobSignal::WindowChanged if self.is_command_only => {
+                    self.send_to_command(Signal::WINCH)
+                }
                 JobSignal::WindowChanged => self.command.send(Signal::WINCH),
                 JobSignal::StopRequested => return Action::Stop,
                 JobSignal::Continued => return Action::Continue,
@@ -211,11 +223,12 @@ impl Job {
         }
     }
 
-    /// Stops the command and then redsync itself. Returns when redsync continues; the command is still
-    /// stopped. The command first gets SIGTSTP, and [`STOP_GRACE`] to handle it, unless `cut_off` completes
-    /// earlier.
+    /// Stops the command and then redsync itself. Returns when redsync continues; the command is
+    /// still stopped. The command first gets SIGTSTP, and [`STOP_GRACE`] to handle it, unless
+    /// `cut_off` completes earlier.
     ///
-    /// Processes outside the group go on, as under a shell. The watchdog stops them at the deadline.
+    /// Processes outside the group go on, as under a shell. The watchdog stops them at the
+    /// deadline.
     pub(crate) async fn stop(&mut self, cut_off: impl Future<Output = ()>) {
         let has_stopped_by_itself = matches!(state(self.command.leader), State::Stopped(_));
         if !has_stopped_by_itself {
@@ -239,8 +252,8 @@ impl Job {
             not_stopped = self.tree.unstoppable();
         }
         if !not_stopped.is_empty() {
-            // If redsync stopped, this process would run on without a renewal. The caller continues the
-            // processes that did stop.
+            // If redsync stopped, this process would run on without a renewal. The caller continues
+            // the processes that did stop.
             let message = format!(
                 "cannot stop {}: no permission to signal it; redsync keeps running too",
                 named(&not_stopped)
@@ -251,13 +264,14 @@ impl Job {
         if let Some(terminal) = &self.terminal {
             terminal.take_back();
         }
-        // redsync stops itself with TTIN. The kernel ignores TTIN if no process could continue redsync: in an
-        // orphaned group, or as the first process of a container. STOP would stop redsync there for ever, and
-        // TSTP goes to redsync's own handler.
+        // redsync stops itself with TTIN. The kernel ignores TTIN if no process could continue
+        // redsync: in an orphaned group, or as the first process of a container. STOP would stop
+        // redsync there for ever, and TSTP goes to redsync's own handler.
         if has_stopped_by_itself {
-            // The terminal stopped its foreground group, which is the command's. The shell waits for
-            // redsync's group, and so may a script in that group. One signal stops them together: if the
-            // script stopped first, the shell could continue the group before redsync had stopped.
+            // The terminal stopped its foreground group, which is the command's. The shell waits
+            // for redsync's group, and so may a script in that group. One signal stops them
+            // together: if the script stopped first, the shell could continue the group before
+            // redsync had stopped.
             let _ = kill_process_group(getpgrp(), Signal::TTIN);
             self.signals.continued(STOP_TIMEOUT).await;
         } else if !self.signals.continued(Duration::ZERO).await {
@@ -303,25 +317,30 @@ impl Job {
         fatal.inspect(|signal| self.include_daemons_in(*signal));
         self.has_ended = true;
         let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
-        let is_new = |signal: &Signal| TERMINAL_SIGNALS.contains(signal) && !self.forwarded.contains(signal);
+        let is_new =
+            |signal: &Signal| TERMINAL_SIGNALS.contains(signal) && !self.forwarded.contains(signal);
         self.key = fatal.filter(|key| had_terminal && is_new(key) && *key != Signal::HUP);
-        let is_unseen = |signal: &Signal| !self.forwarded.contains(signal) && self.received.is_none();
-        if let Some(signal) = fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal))
+        let is_unseen =
+            |signal: &Signal| !self.forwarded.contains(signal) && self.received.is_none();
+        if let Some(signal) =
+            fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal))
             && !self.is_command_only
         {
-            // The command's group got a signal that redsync missed: a key before the listener started, or
-            // `kill 0`. The rest of the work needs it too.
+            // The command's group got a signal that redsync missed: a key before the listener
+            // started, or `kill 0`. The rest of the work needs it too.
             self.work().pass_on(signal);
         }
         if let Some(signal) = self.key.or(self.received) {
             // Without a listener, redsync concludes from the command's death, as shells do.
-            let is_ctrl_c = self.key == Some(Signal::INT) && (self.was_interrupted || !has_listened);
+            let is_ctrl_c =
+                self.key == Some(Signal::INT) && (self.was_interrupted || !has_listened);
             return Some(Cause::Terminal { signal, is_ctrl_c });
         }
         (status.signal().is_some() || !self.forwarded.is_empty()).then_some(Cause::Signal)
     }
 
-    /// Call this before the wait for the work that a signal has left. `may_run` is false after the deadline.
+    /// Call this before the wait for the work that a signal has left. `may_run` is false after the
+    /// deadline.
     pub(crate) fn wake_rest(&mut self, may_run: bool) {
         let work = self.work();
         if self.is_command_only {
@@ -334,23 +353,26 @@ impl Job {
         self.escalation = Some(Signal::TERM);
     }
 
-    /// Passes the key that ended the command on to the whole job. Without this, a script in redsync's group
-    /// would run on.
+    /// Passes the key that ended the command on to the whole job. Without this, a script in
+    /// redsync's group would run on.
     pub(crate) fn finish(self) {
         if let Some(key) = self.key {
             let _ = kill_process_group(getpgrp(), key);
         }
     }
 
-    /// Passes a signal of the terminal on to the processes outside the group. Returns false if there was
-    /// none.
+    /// Passes a signal of the terminal on to the processes outside the group. Returns false if
+    /// there was none.
     fn relay(&mut self) -> bool {
-        let Some(signal) = self.listener.as_ref().and_then(KeyListener::received) else { return false };
+        let Some(signal) = self.listener.as_ref().and_then(KeyListener::received) else {
+            return false;
+        };
         let command = self.command.leader;
         self.daemons.stop_looking();
         self.was_interrupted |= signal == Signal::INT;
         // A key at the prompt of a shell is not meant for its background jobs.
-        if !sys::ignores(command, signal) && (signal == Signal::HUP || !sys::controls_jobs(command)) {
+        if !sys::ignores(command, signal) && (signal == Signal::HUP || !sys::controls_jobs(command))
+        {
             self.work().pass_on(signal);
             self.received = Some(signal);
         }
@@ -381,8 +403,10 @@ enum State {
 
 /// Does not reap the process, so that `child` still gets its status.
 fn state(child: Pid) -> State {
-    let options =
-        WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+    let options = WaitIdOptions::STOPPED
+        | WaitIdOptions::EXITED
+        | WaitIdOptions::NOWAIT
+        | WaitIdOptions::NOHANG;
     match waitid(WaitId::Pid(child), options) {
         Ok(None) => State::Running,
         Ok(Some(status)) => match status.stopping_signal() {

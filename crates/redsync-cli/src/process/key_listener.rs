@@ -1,9 +1,9 @@
-//! The key listener: a process in the command's group that reports which signals the terminal has sent to
-//! that group.
+//! The key listener: a process in the command's group that reports which signals the terminal has
+//! sent to that group.
 //!
-//! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit with any
-//! code, while its worker goes on. The listener blocks all signals, and wakes redsync with SIGCHLD when one
-//! is pending. It reports only one signal, so redsync then replaces it.
+//! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit
+//! with any code, while its worker goes on. The listener blocks all signals, and wakes redsync with
+//! SIGCHLD when one is pending. It reports only one signal, so redsync then replaces it.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -47,11 +47,15 @@ impl KeyListener {
 
     /// The one of [`TERMINAL_SIGNALS`] that the group has received, if any.
     pub(crate) fn received(&self) -> Option<Signal> {
-        sys::received_key(Process::if_alive(&self.process)?.pid, &self.output, &TERMINAL_SIGNALS)
+        sys::received_key(
+            Process::if_alive(&self.process)?.pid,
+            &self.output,
+            &TERMINAL_SIGNALS,
+        )
     }
 
-    /// Call this before the last [`received`](Self::received): the command may end before the listener has
-    /// reported its key.
+    /// Call this before the last [`received`](Self::received): the command may end before the
+    /// listener has reported its key.
     pub(crate) fn catch_up(&self) {
         if let Some(process) = Process::if_alive(&self.process) {
             sys::wait_for_listener(process.pid, &self.output);
@@ -73,8 +77,9 @@ impl Drop for KeyListener {
 pub(crate) fn listen() {
     let _ = SigSet::all().thread_block();
     sys::set_process_name(c"redsync-keys");
-    let keys =
-        TERMINAL_SIGNALS.iter().filter_map(|key| nix::sys::signal::Signal::try_from(key.as_raw()).ok());
+    let keys = TERMINAL_SIGNALS
+        .iter()
+        .filter_map(|key| nix::sys::signal::Signal::try_from(key.as_raw()).ok());
     sys::report_key(keys.collect());
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
 }

@@ -1,8 +1,8 @@
 //! Runs the user's command under a lock, and makes sure that it does not outlast the lock.
 //!
-//! `child` starts it, the `supervisor` waits for it, and `job_control` forwards signals to it. If renewal
-//! fails, `terminate` ends its whole `tree` of processes. If redsync itself stalls or dies, a second process
-//! does that: the `watchdog`.
+//! `child` starts it, the `supervisor` waits for it, and `job_control` forwards signals to it. If
+//! renewal fails, `terminate` ends its whole `tree` of processes. If redsync itself stalls or dies,
+//! a second process does that: the `watchdog`.
 
 pub(crate) mod child;
 pub(crate) mod daemons;

@@ -1,5 +1,5 @@
-//! Queries on the system's process table: children, descendants, and whether a process still runs. Pids are
-//! reused, so a process is identified by its pid and its start time.
+//! Queries on the system's process table: children, descendants, and whether a process still runs.
+//! Pids are reused, so a process is identified by its pid and its start time.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,8 @@ use crate::sys::{self, State, UNKNOWN_START, are_children_listed, listed_childre
 pub(crate) type Identity = (Pid, u64);
 
 impl Process {
-    /// The children of this process. Call this on the main thread, which starts, inherits and reaps them.
+    /// The children of this process. Call this on the main thread, which starts, inherits and reaps
+    /// them.
     pub(crate) fn own_children() -> Vec<Self> {
         Self::own_children_with(|_| true)
     }
@@ -21,10 +22,14 @@ impl Process {
     pub(crate) fn own_children_with(is_wanted: impl Fn(Pid) -> bool) -> Vec<Self> {
         let own = Some(getpid());
         match sys::children_of_main_thread(getpid()) {
-            Some(pids) => pids.into_iter().filter(|pid| is_wanted(*pid)).filter_map(Self::of).collect(),
-            None => {
-                sys::all_processes().filter(|other| other.parent == own && is_wanted(other.pid)).collect()
-            }
+            Some(pids) => pids
+                .into_iter()
+                .filter(|pid| is_wanted(*pid))
+                .filter_map(Self::of)
+                .collect(),
+            None => sys::all_processes()
+                .filter(|other| other.parent == own && is_wanted(other.pid))
+                .collect(),
         }
     }
 
@@ -32,30 +37,38 @@ impl Process {
     pub(crate) fn children_of(parent: Pid) -> Vec<Self> {
         match are_children_listed() {
             true => listed_children(parent),
-            false => sys::all_processes().filter(|process| process.parent == Some(parent)).collect(),
+            false => sys::all_processes()
+                .filter(|process| process.parent == Some(parent))
+                .collect(),
         }
     }
 
     /// The running processes among the roots and their descendants, parents first.
     ///
-    /// Follows the kernel's lists of children if it has any. Then the time does not depend on the other
-    /// processes of the machine.
+    /// Follows the kernel's lists of children if it has any. Then the time does not depend on the
+    /// other processes of the machine.
     pub(crate) fn families(roots: impl Fn() -> Vec<Self>) -> Vec<Self> {
         let mut found = Vec::new();
         if are_children_listed() {
             let (mut seen, mut next) = (HashSet::new(), 0);
-            // Two passes, because a process whose parent ends during the scan moves to a list that was
-            // already read.
+            // Two passes, because a process whose parent ends during the scan moves to a list that
+            // was already read.
             for _ in 0..2 {
                 found.extend(roots().into_iter().filter(|root| seen.insert(root.pid)));
                 while let Some(parent) = found.get(next).map(|parent| parent.pid) {
-                    found.extend(listed_children(parent).into_iter().filter(|child| seen.insert(child.pid)));
+                    found.extend(
+                        listed_children(parent)
+                            .into_iter()
+                            .filter(|child| seen.insert(child.pid)),
+                    );
                     next += 1;
                 }
             }
         } else {
             let (all, roots) = (sys::all_processes().collect::<Vec<_>>(), roots());
-            found = Self::below(&all, |process| roots.iter().any(|root| root.pid == process.pid));
+            found = Self::below(&all, |process| {
+                roots.iter().any(|root| root.pid == process.pid)
+            });
         }
         found.retain(|process| !process.is_zombie());
         found
@@ -68,11 +81,17 @@ impl Process {
 
     /// The roots among `all`, and all their descendants.
     pub(crate) fn below(all: &[Self], is_root: impl Fn(&Self) -> bool) -> Vec<Self> {
-        let mut found: Vec<Self> = all.iter().filter(|process| is_root(process)).copied().collect();
+        let mut found: Vec<Self> = all
+            .iter()
+            .filter(|process| is_root(process))
+            .copied()
+            .collect();
         let mut seen: HashSet<Pid> = found.iter().map(|process| process.pid).collect();
         let mut next = 0;
         while let Some(parent) = found.get(next).copied() {
-            let children = all.iter().filter(|process| process.parent == Some(parent.pid));
+            let children = all
+                .iter()
+                .filter(|process| process.parent == Some(parent.pid));
             found.extend(children.filter(|child| seen.insert(child.pid)));
             next += 1;
         }
@@ -89,19 +108,24 @@ impl Process {
         Self::of(self.pid).filter(|now| now.is_same_as(self) && !now.is_zombie())
     }
 
-    /// True if `earlier` is a snapshot of this process. If the system hides a start time, the groups must
-    /// match, because another user's process may have reused the pid.
+    /// True if `earlier` is a snapshot of this process. If the system hides a start time, the
+    /// groups must match, because another user's process may have reused the pid.
     pub(crate) fn is_same_as(&self, earlier: &Self) -> bool {
         let is_hidden = [self.started, earlier.started].contains(&UNKNOWN_START);
         self.pid == earlier.pid
-            && if is_hidden { self.group == earlier.group } else { self.started == earlier.started }
+            && if is_hidden {
+                self.group == earlier.group
+            } else {
+                self.started == earlier.started
+            }
     }
 
     pub(crate) fn identity(&self) -> Identity {
         (self.pid, self.started)
     }
 
-    /// False if this process certainly did not start at `started`, which means that its pid was reused.
+    /// False if this process certainly did not start at `started`, which means that its pid was
+    /// reused.
     pub(crate) fn may_have_started_at(&self, started: u64) -> bool {
         self.started == started || [self.started, started].contains(&UNKNOWN_START)
     }
@@ -130,7 +154,10 @@ mod tests {
         };
         let all = [(9, 8), (8, 7), (7, 1), (6, 1), (5, 6), (4, 7)].map(process);
         let below = Process::below(&all, |process| process.pid.as_raw_nonzero().get() == 7);
-        let mut numbers: Vec<i32> = below.iter().map(|process| process.pid.as_raw_nonzero().get()).collect();
+        let mut numbers: Vec<i32> = below
+            .iter()
+            .map(|process| process.pid.as_raw_nonzero().get())
+            .collect();
         numbers.sort_unstable();
         assert_eq!(numbers, [4, 7, 8, 9]);
     }
@@ -138,7 +165,13 @@ mod tests {
     #[test]
     fn a_hidden_start_does_not_make_a_process_another_one() {
         let own = Process::of(getpid()).unwrap();
-        assert!(Process { started: UNKNOWN_START, ..own }.may_have_started_at(own.started));
+        assert!(
+            Process {
+                started: UNKNOWN_START,
+                ..own
+            }
+            .may_have_started_at(own.started)
+        );
         assert!(own.may_have_started_at(UNKNOWN_START));
         assert!(!own.may_have_started_at(own.started + 1));
     }
@@ -146,15 +179,29 @@ mod tests {
     #[test]
     fn a_process_with_a_hidden_start_in_another_group_is_another_process() {
         let own = Process::of(getpid()).unwrap();
-        let hidden = Process { started: UNKNOWN_START, ..own };
+        let hidden = Process {
+            started: UNKNOWN_START,
+            ..own
+        };
         assert!(hidden.is_same_as(&own) && own.is_same_as(&hidden));
-        assert!(!Process { group: None, ..hidden }.is_same_as(&own));
+        assert!(
+            !Process {
+                group: None,
+                ..hidden
+            }
+            .is_same_as(&own)
+        );
         assert!(Process { group: None, ..own }.is_same_as(&own));
     }
 
     #[test]
     fn all_includes_this_process() {
-        let own = sys::all_processes().find(|process| process.pid == getpid()).unwrap();
-        assert!(!own.is_zombie() && own.group == Some(rustix::process::getpgrp()), "{own:?}");
+        let own = sys::all_processes()
+            .find(|process| process.pid == getpid())
+            .unwrap();
+        assert!(
+            !own.is_zombie() && own.group == Some(rustix::process::getpgrp()),
+            "{own:?}"
+        );
     }
 }

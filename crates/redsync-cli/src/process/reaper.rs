@@ -1,8 +1,8 @@
 //! Reaps orphans: children that redsync did not start, so that they do not remain as zombies.
 //!
-//! redsync inherits orphans as the first process of a container, as a subreaper (`tree`), or from a shell
-//! that started it with `exec`. After each SIGCHLD, it reaps all zombies among its children, except the
-//! command.
+//! redsync inherits orphans as the first process of a container, as a subreaper (`tree`), or from a
+//! shell that started it with `exec`. After each SIGCHLD, it reaps all zombies among its children,
+//! except the command.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -24,7 +24,10 @@ pub(crate) struct Reaper {
 
 impl Reaper {
     pub(crate) const fn new() -> Self {
-        Self { command: Cell::new(None), killed: Cell::new(None) }
+        Self {
+            command: Cell::new(None),
+            killed: Cell::new(None),
+        }
     }
 
     /// Leaves the command to `child`. Call this directly after its start, before any await.
@@ -32,8 +35,8 @@ impl Reaper {
         self.command.set(Some(command));
     }
 
-    /// Makes redsync wait for a child that got SIGKILL, because the first process of a container may never
-    /// reap it.
+    /// Makes redsync wait for a child that got SIGKILL, because the first process of a container
+    /// may never reap it.
     pub(crate) fn reap_before_exit(&self, killed: Pid) {
         self.killed.set(Some(killed));
     }
@@ -41,7 +44,9 @@ impl Reaper {
     /// Reaps every child that ends, except the command. Cancel safe.
     pub(crate) async fn reap(&self) -> Infallible {
         // Without the signal, redsync does not know when to reap. The command still runs.
-        let Ok(mut changes) = signal(SignalKind::child()) else { return pending().await };
+        let Ok(mut changes) = signal(SignalKind::child()) else {
+            return pending().await;
+        };
         loop {
             self.reap_ended();
             changes.recv().await;
@@ -49,7 +54,8 @@ impl Reaper {
     }
 
     fn reap_ended(&self) {
-        let is_dying = |killed: &Pid| matches!(waitpid(Some(*killed), WaitOptions::NOHANG), Ok(None));
+        let is_dying =
+            |killed: &Pid| matches!(waitpid(Some(*killed), WaitOptions::NOHANG), Ok(None));
         self.killed.set(self.killed.get().filter(is_dying));
         // Skips the scan if the command itself has ended: `child` reaps it, and redsync ends soon.
         let is_command = |child| has_ended(WaitId::Pid(child));
@@ -59,16 +65,19 @@ impl Reaper {
         if !sys::shows_any_process() {
             return self.reap_unseen();
         }
-        let is_orphan = |child: &Process| child.is_zombie() && self.command.get() != Some(child.pid);
+        let is_orphan =
+            |child: &Process| child.is_zombie() && self.command.get() != Some(child.pid);
         for child in Process::own_children().into_iter().filter(is_orphan) {
             let _ = waitpid(Some(child.pid), WaitOptions::NOHANG);
         }
     }
 
-    /// Without /proc, waitid(2) returns one ended child, and the same one until it is reaped. If that is the
-    /// command, the other children wait until `child` has reaped it.
+    /// Without /proc, waitid(2) returns one ended child, and the same one until it is reaped. If
+    /// that is the command, the other children wait until `child` has reaped it.
     fn reap_unseen(&self) {
-        while let Some(child) = sys::ended_child().filter(|child| self.command.get() != Some(*child)) {
+        while let Some(child) =
+            sys::ended_child().filter(|child| self.command.get() != Some(*child))
+        {
             if !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(Some(_))) {
                 return;
             }

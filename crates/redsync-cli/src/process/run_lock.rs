@@ -1,5 +1,5 @@
-//! The locks under which a command runs, and the times that follow from them: when the command gets SIGTERM
-//! and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the watchdog gets.
+//! The locks under which a command runs, and the times that follow from them: when the command gets
+//! SIGTERM and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the watchdog gets.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -38,7 +38,12 @@ pub(crate) struct RunLock<'a> {
 
 impl<'a> RunLock<'a> {
     /// Call this when the client has just acquired the locks: `--max-hold` begins here.
-    pub(crate) fn new(guards: &'a Guards, watchdog: Watchdog, args: &'a RunArgs, report: &'a Report) -> Self {
+    pub(crate) fn new(
+        guards: &'a Guards,
+        watchdog: Watchdog,
+        args: &'a RunArgs,
+        report: &'a Report,
+    ) -> Self {
         let expiry = args.acquire.expiry();
         let ends_command = args.on_lost == OnLost::Terminate;
         Self {
@@ -58,17 +63,20 @@ impl<'a> RunLock<'a> {
         }
     }
 
-    /// Sends the watchdog the token that the command will have in its environment, and the first deadline.
-    /// Returns false if the watchdog has ended.
+    /// Sends the watchdog the token that the command will have in its environment, and the first
+    /// deadline. Returns false if the watchdog has ended.
     pub(crate) fn expect_command(&self) -> bool {
-        let is_told = self.first.is_none_or(|guard| self.watchdog.expect(guard.token()));
+        let is_told = self
+            .first
+            .is_none_or(|guard| self.watchdog.expect(guard.token()));
         self.send_deadline();
         is_told
     }
 
     /// Sends the watchdog the deadline, after which no process of the command may run.
     pub(crate) fn send_deadline(&self) {
-        self.watchdog.send_deadline(self.guards.valid_until() - self.margins.kill);
+        self.watchdog
+            .send_deadline(self.guards.valid_until() - self.margins.kill);
     }
 
     /// Sends the watchdog the new deadline after each renewal. Never returns.
@@ -79,14 +87,18 @@ impl<'a> RunLock<'a> {
                 self.send_deadline();
             }
             // `until_left` checks at the same interval.
-            SystemClock.sleep_until(next_tick(self.margins.terminate / 2)).await;
+            SystemClock
+                .sleep_until(next_tick(self.margins.terminate / 2))
+                .await;
         }
     }
 
-    /// True if the lock lasts long enough for a stopped command to continue. Extends it first if little time
-    /// is left.
+    /// True if the lock lasts long enough for a stopped command to continue. Extends it first if
+    /// little time is left.
     pub(crate) async fn lasts_or_extends(&self) -> bool {
-        let Self { guards, margins, .. } = *self;
+        let Self {
+            guards, margins, ..
+        } = *self;
         if guards.remaining() <= margins.terminate && self.may_extend() {
             tokio::select! {
                 biased;
@@ -100,23 +112,25 @@ impl<'a> RunLock<'a> {
 
     /// Returns `--max-hold` if the lock ends because of it.
     pub(crate) fn reached(&self) -> Option<MaxHold> {
-        self.max_hold.filter(|limit| limit.is_end_of(self.guards, self.expiry))
+        self.max_hold
+            .filter(|limit| limit.is_end_of(self.guards, self.expiry))
     }
 
-    /// True if `--max-hold` leaves room for one more expiry. The guard applies the limit to its own renewals,
-    /// but not to calls of `extend`.
+    /// True if `--max-hold` leaves room for one more expiry. The guard applies the limit to its own
+    /// renewals, but not to calls of `extend`.
     pub(crate) fn may_extend(&self) -> bool {
-        self.max_hold.is_none_or(|limit| SystemClock.now() + self.expiry <= limit.end)
+        self.max_hold
+            .is_none_or(|limit| SystemClock.now() + self.expiry <= limit.end)
     }
 }
 
 /// The remaining validity at which redsync signals the command.
 ///
-/// The guard starts to renew the lock when a third of its time has passed, and retries after a failure. When
-/// a sixth of the expiry is left, renewal has failed for half of the expiry. The command then gets the rest
-/// of the time, 2 s at most, to clean up. SIGKILL needs time too: the process may have to free memory or wait
-/// for a disk, and a busy machine delays both it and redsync. The last twentieth, 500 ms at most, is for
-/// that.
+/// The guard starts to renew the lock when a third of its time has passed, and retries after a
+/// failure. When a sixth of the expiry is left, renewal has failed for half of the expiry. The
+/// command then gets the rest of the time, 2 s at most, to clean up. SIGKILL needs time too: the
+/// process may have to free memory or wait for a disk, and a busy machine delays both it and
+/// redsync. The last twentieth, 500 ms at most, is for that.
 #[derive(Clone, Copy)]
 pub(crate) struct Margins {
     /// The command gets SIGTERM when no more than this is left.
@@ -145,11 +159,14 @@ pub(crate) struct MaxHold {
 impl MaxHold {
     /// Starts the limit of a lock that was just acquired.
     fn from_now(length: Duration) -> Self {
-        Self { length, end: SystemClock.now() + length }
+        Self {
+            length,
+            end: SystemClock.now() + length,
+        }
     }
 
-    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the limit, and
-    /// skips a renewal that would gain little.
+    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the
+    /// limit, and skips a renewal that would gain little.
     fn is_end_of(self, guards: &Guards, expiry: Duration) -> bool {
         guards.valid_until() + expiry / 20 + Duration::from_millis(10) >= self.end
     }
@@ -162,8 +179,8 @@ impl fmt::Display for MaxHold {
     }
 }
 
-/// Completes when at most `margin` of the guard's time is left. After a suspension of the machine or this
-/// process, that is at once.
+/// Completes when at most `margin` of the guard's time is left. After a suspension of the machine
+/// or this process, that is at once.
 pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
     loop {
         let now = SystemClock.now();
@@ -171,8 +188,8 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
         if left.is_zero() {
             return;
         }
-        // The validity shrinks if a node reports that it has no lease, and `lost` fires only when none is
-        // left. So this polls, and is late by at most half of the margin.
+        // The validity shrinks if a node reports that it has no lease, and `lost` fires only when
+        // none is left. So this polls, and is late by at most half of the margin.
         let next_check = next_tick(margin / 2).min(now + left);
         tokio::select! {
             biased;
@@ -182,10 +199,12 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
     }
 }
 
-/// The next time for a check that is due every `interval`, or more often. All checks use the same times, so
-/// an idle redsync wakes once for all of them.
+/// The next time for a check that is due every `interval`, or more often. All checks use the same
+/// times, so an idle redsync wakes once for all of them.
 pub(crate) fn next_tick(interval: Duration) -> Instant {
-    let interval = u64::try_from(interval.min(LONGEST_TICK).as_nanos()).unwrap_or(u64::MAX).max(1);
+    let interval = u64::try_from(interval.min(LONGEST_TICK).as_nanos())
+        .unwrap_or(u64::MAX)
+        .max(1);
     Instant::from_nanos((SystemClock.now().as_nanos() / interval + 1) * interval)
 }
 
@@ -194,5 +213,6 @@ pub(crate) const LONGEST_TICK: Duration = Duration::from_millis(650);
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
 pub(crate) fn cause(lost: &Lost) -> String {
     const STALLED: &str = "it expired while redsync did not run, as under a tight CPU limit, an overload, a stop or a suspension";
-    lost.cause().map_or_else(|| STALLED.to_owned(), with_next_step)
+    lost.cause()
+        .map_or_else(|| STALLED.to_owned(), with_next_step)
 }

@@ -11,12 +11,18 @@ use rustix::process::geteuid;
 use crate::report::Report;
 use crate::sys;
 
-/// Warns before the start of a setuid command, such as sudo(8). redsync cannot know about the programs that a
-/// command starts.
+/// Warns before the start of a setuid command, such as sudo(8). redsync cannot know about the
+/// programs that a command starts.
 pub(crate) fn warn_if_setuid(command: &[OsString], report: &Report) {
-    let Some(program) = command.first() else { return };
+    let Some(program) = command.first() else {
+        return;
+    };
     if let Some(owner) = foreign_owner(program) {
-        let user = if owner == 0 { "root".to_owned() } else { format!("user {owner}") };
+        let user = if owner == 0 {
+            "root".to_owned()
+        } else {
+            format!("user {owner}")
+        };
         report.note(
             "other_rights",
             &format!(
@@ -43,5 +49,7 @@ pub(crate) fn find_in_path(program: &OsStr) -> Option<PathBuf> {
         return Some(Path::new(program).to_owned());
     }
     let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
-    env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(program)).find(is_program)
+    env::split_paths(&env::var_os("PATH")?)
+        .map(|directory| directory.join(program))
+        .find(is_program)
 }

@@ -7,15 +7,20 @@ use crate::process::setuid::find_in_path;
 use crate::report::Report;
 use crate::store::risks;
 
-/// Warns of `&>` in `sh -c TEXT`. dash reads `job &>log` as `job & >log`, and exits while the job runs.
+/// Warns of `&>` in `sh -c TEXT`. dash reads `job &>log` as `job & >log`, and exits while the job
+/// runs.
 pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
-    let [shell, option, text, ..] = command else { return };
+    let [shell, option, text, ..] = command else {
+        return;
+    };
     let text = text.to_string_lossy();
     let is_dash = || {
         let file = find_in_path(shell).and_then(|file| fs::canonicalize(file).ok());
         file.is_some_and(|file| file.ends_with("dash"))
     };
-    let takes_text = option.to_str().is_some_and(|option| option.starts_with('-') && option.ends_with('c'));
+    let takes_text = option
+        .to_str()
+        .is_some_and(|option| option.starts_with('-') && option.ends_with('c'));
     if takes_text && has_unquoted_redirection(&text) && is_dash() {
         let message = "sh reads `&>` as `& >`, so that job goes on in the background, without the lock; \
                        write `>FILE 2>&1`";
@@ -49,8 +54,13 @@ mod tests {
 
     #[test]
     fn only_a_redirection_that_the_shell_reads_counts() {
-        for text in ["job &>log", "job &>>log; next", "'a b' \"c\\\"\"&> log", "a # it's\nb &>log", "a#b &>c"]
-        {
+        for text in [
+            "job &>log",
+            "job &>>log; next",
+            "'a b' \"c\\\"\"&> log",
+            "a # it's\nb &>log",
+            "a#b &>c",
+        ] {
             assert!(has_unquoted_redirection(text), "{text}");
         }
         for text in [

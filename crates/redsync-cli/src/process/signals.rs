@@ -1,5 +1,5 @@
-//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on to the
-//! command; [`JobSignals`] drive job control.
+//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on
+//! to the command; [`JobSignals`] drive job control.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -21,8 +21,8 @@ use crate::exit::Exit;
 use crate::report::Failure;
 use crate::sys;
 
-/// The signals that end a wait, or that redsync forwards to a running command. From now on, they end redsync
-/// only within [`interruptible`].
+/// The signals that end a wait, or that redsync forwards to a running command. From now on, they
+/// end redsync only within [`interruptible`].
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
     /// The senders of INT. `None` without a terminal.
@@ -32,8 +32,8 @@ pub(crate) struct Signals {
     has_seen_ctrl_c: bool,
 }
 
-/// What HUP, USR1 and USR2 do to a redsync that waits. Tools send them to a service on every machine, to
-/// reload it or to reopen its logs.
+/// What HUP, USR1 and USR2 do to a redsync that waits. Tools send them to a service on every
+/// machine, to reload it or to reopen its logs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnReload {
     End,
@@ -44,21 +44,40 @@ pub(crate) enum OnReload {
 }
 
 impl Signals {
-    const ALL: [Signal; 6] =
-        [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+    const ALL: [Signal; 6] = [
+        Signal::INT,
+        Signal::TERM,
+        Signal::HUP,
+        Signal::QUIT,
+        Signal::USR1,
+        Signal::USR2,
+    ];
 
     /// Installs the handlers.
     ///
-    /// A signal that was ignored when redsync started stays ignored, so that the command inherits this.
-    /// `nohup` relies on it, and so do scripts: a shell ignores INT and QUIT for a command with `&`.
+    /// A signal that was ignored when redsync started stays ignored, so that the command inherits
+    /// this. `nohup` relies on it, and so do scripts: a shell ignores INT and QUIT for a command
+    /// with `&`.
     pub(crate) fn listen(on_reload: OnReload) -> Result<Self, Failure> {
-        let wanted = Self::ALL.into_iter().filter(|signal| !sys::was_ignored_at_start(*signal));
-        let streams = wanted.map(|signal| Ok((signal, stream(signal)?))).collect::<Result<_, Failure>>()?;
+        let wanted = Self::ALL
+            .into_iter()
+            .filter(|signal| !sys::was_ignored_at_start(*signal));
+        let streams = wanted
+            .map(|signal| Ok((signal, stream(signal)?)))
+            .collect::<Result<_, Failure>>()?;
         let interrupt = (!sys::was_ignored_at_start(Signal::INT)).then_some(Signal::INT.as_raw());
-        let interrupts = File::open("/dev/tty").and_then(|_| SignalsInfo::new(interrupt)).ok();
+        let interrupts = File::open("/dev/tty")
+            .and_then(|_| SignalsInfo::new(interrupt))
+            .ok();
 
         install_exits(on_reload, interrupts.is_some())?;
-        Ok(Self { streams, interrupts, on_reload, requests_exit: false, has_seen_ctrl_c: false })
+        Ok(Self {
+            streams,
+            interrupts,
+            on_reload,
+            requests_exit: false,
+            has_seen_ctrl_c: false,
+        })
     }
 
     /// Returns the next signal. Cancel safe: loses none.
@@ -82,17 +101,22 @@ impl Signals {
         self.requests_exit |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
     }
 
-    /// True if INT, TERM or QUIT has arrived. Other signals, such as HUP, may be meant for the command alone.
+    /// True if INT, TERM or QUIT has arrived. Other signals, such as HUP, may be meant for the
+    /// command alone.
     pub(crate) const fn requests_exit(&self) -> bool {
         self.requests_exit
     }
 
-    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not from
-    /// kill(2).
+    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not
+    /// from kill(2).
     pub(crate) fn may_be_ctrl_c(&mut self, signal: Signal) -> bool {
-        let (Signal::INT, Some(interrupts)) = (signal, &mut self.interrupts) else { return false };
-        let senders: Vec<_> =
-            interrupts.pending().map(|sender| sys::is_from_terminal(sender.si_code)).collect();
+        let (Signal::INT, Some(interrupts)) = (signal, &mut self.interrupts) else {
+            return false;
+        };
+        let senders: Vec<_> = interrupts
+            .pending()
+            .map(|sender| sys::is_from_terminal(sender.si_code))
+            .collect();
         self.has_seen_ctrl_c |= senders.contains(&Some(true));
         senders.iter().any(|is_key| *is_key != Some(false))
     }
@@ -101,8 +125,11 @@ impl Signals {
     pub(crate) fn blame_ctrl_c(&mut self, exit: Exit) -> Exit {
         self.may_be_ctrl_c(Signal::INT);
         // A redsync around this one forwards the key by kill(2), and has to see that it was fatal.
-        let is_inner =
-            || getppid().and_then(sys::name_of).is_some_and(|it| Some(it) == sys::name_of(getpid()));
+        let is_inner = || {
+            getppid()
+                .and_then(sys::name_of)
+                .is_some_and(|it| Some(it) == sys::name_of(getpid()))
+        };
         let is_ctrl_c = exit.signal() == Some(Signal::INT) && (self.has_seen_ctrl_c || is_inner());
         if is_ctrl_c { Exit::CtrlC } else { exit }
     }
@@ -137,8 +164,8 @@ impl Signals {
     }
 }
 
-/// Runs `work`, which may block the thread, and lets TERM, INT, HUP and QUIT end the process meanwhile.
-/// Without this, they would wait for the runtime. The process must hold no lock.
+/// Runs `work`, which may block the thread, and lets TERM, INT, HUP and QUIT end the process
+/// meanwhile. Without this, they would wait for the runtime. The process must hold no lock.
 pub(crate) fn interruptible<T>(work: impl FnOnce() -> T) -> T {
     IS_INTERRUPTIBLE.store(true, Ordering::SeqCst);
     let result = work();
@@ -169,7 +196,8 @@ fn install_exits(on_reload: OnReload, has_terminal: bool) -> Result<(), Failure>
 
 static IS_INTERRUPTIBLE: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// Ends this process by INT. bash ends a script after Ctrl-C only if its child has died by that signal.
+/// Ends this process by INT. bash ends a script after Ctrl-C only if its child has died by that
+/// signal.
 ///
 /// Returns in the first process of a container, which cannot send itself a fatal signal.
 pub(crate) fn die_by_interrupt() {
@@ -180,11 +208,12 @@ pub(crate) fn die_by_interrupt() {
 
 /// `SIGTERM`.
 pub(crate) fn name(signal: Signal) -> &'static str {
-    nix::sys::signal::Signal::try_from(signal.as_raw()).map_or("a signal", nix::sys::signal::Signal::as_str)
+    nix::sys::signal::Signal::try_from(signal.as_raw())
+        .map_or("a signal", nix::sys::signal::Signal::as_str)
 }
 
-/// The signals of job control. redsync listens to them only while a command runs. During a wait for the lock,
-/// a stop signal simply stops redsync.
+/// The signals of job control. redsync listens to them only while a command runs. During a wait for
+/// the lock, a stop signal simply stops redsync.
 pub(crate) struct JobSignals {
     /// TSTP. `None` if redsync ignored it at its start.
     stop_requests: Option<unix::Signal>,
@@ -199,8 +228,11 @@ pub(crate) struct JobSignals {
 impl JobSignals {
     /// Installs the handlers. Call this before the command starts.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let unless_ignored =
-            |signal| (!sys::was_ignored_at_start(signal)).then(|| stream(signal)).transpose();
+        let unless_ignored = |signal| {
+            (!sys::was_ignored_at_start(signal))
+                .then(|| stream(signal))
+                .transpose()
+        };
         Ok(Self {
             stop_requests: unless_ignored(Signal::TSTP)?,
             window_changes: unless_ignored(Signal::WINCH)?,
@@ -236,8 +268,9 @@ impl JobSignals {
     }
 }
 
-/// Stops redsync at Ctrl-Z between two commands. The handler of [`JobSignals`] cannot be removed, so TSTP no
-/// longer does that by itself. The default does nothing, which is right before the first command.
+/// Stops redsync at Ctrl-Z between two commands. The handler of [`JobSignals`] cannot be removed,
+/// so TSTP no longer does that by itself. The default does nothing, which is right before the first
+/// command.
 #[derive(Default)]
 pub(crate) struct StopRequests(Option<unix::Signal>);
 

@@ -1,5 +1,5 @@
-//! Explains why a command did not start. The error of execve(2) is often misleading, so this also reads the
-//! start of the program's file.
+//! Explains why a command did not start. The error of execve(2) is often misleading, so this also
+//! reads the start of the program's file.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -15,8 +15,8 @@ use crate::process::setuid;
 use crate::report::Failure;
 use crate::text::secrets::masked;
 
-/// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot be
-/// executed.
+/// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot
+/// be executed.
 pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure {
     let name = command.first().map(OsString::as_os_str).unwrap_or_default();
     // If the user forgets --node, the "command" is the node's URL, which may contain a password.
@@ -41,7 +41,11 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
             | Errno::NOTDIR
             | Errno::LOOP
             | Errno::TXTBSY,
-        ) => Failure::new(Exit::NotExecutable, "command_not_executable", format!("{cannot}: {error}")),
+        ) => Failure::new(
+            Exit::NotExecutable,
+            "command_not_executable",
+            format!("{cannot}: {error}"),
+        ),
         _ => Failure::system(&cannot, error),
     }
 }
@@ -54,11 +58,18 @@ pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
         // Without PATH, execvp(3) searches some of these.
         false => {
             let path = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
-            env::split_paths(&path).map(|directory| directory.join(name)).collect()
+            env::split_paths(&path)
+                .map(|directory| directory.join(name))
+                .collect()
         }
     };
-    let error = match files.iter().find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok()) {
-        Some(file) if interpreter(file.as_os_str()).is_none_or(|file| Path::new(&file).exists()) => {
+    let error = match files
+        .iter()
+        .find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok())
+    {
+        Some(file)
+            if interpreter(file.as_os_str()).is_none_or(|file| Path::new(&file).exists()) =>
+        {
             return None;
         }
         None if files.iter().any(|file| file.exists()) => Errno::ACCESS,
@@ -67,12 +78,14 @@ pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
     Some(start_failure(command, &error.into()))
 }
 
-/// Describes the missing interpreter of a program whose file exists. execve(2) returns ENOENT for both.
+/// Describes the missing interpreter of a program whose file exists. execve(2) returns ENOENT for
+/// both.
 fn missing(program: &OsStr) -> Option<String> {
     let head = beginning(program)?;
     if head.starts_with(ELF) {
         return Some(
-            "its dynamic loader is missing, so it was built for another system or C library".to_owned(),
+            "its dynamic loader is missing, so it was built for another system or C library"
+                .to_owned(),
         );
     }
     let interpreter = interpreter(program)?;
@@ -81,24 +94,37 @@ fn missing(program: &OsStr) -> Option<String> {
             "its lines end as on Windows (CR LF), so the system looks for the interpreter {interpreter:?} in place of {meant:?}; \
              convert the file, for example with dos2unix"
         ),
-        None => format!("its first line names the interpreter {interpreter:?}, which does not exist"),
+        None => {
+            format!("its first line names the interpreter {interpreter:?}, which does not exist")
+        }
     })
 }
 
 /// The interpreter that the first line of a script names.
 fn interpreter(program: &OsStr) -> Option<String> {
     let head = beginning(program)?;
-    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    str::from_utf8(line).ok()?.split([' ', '\t']).find(|word| !word.is_empty()).map(str::to_owned)
+    let line = head
+        .strip_prefix(b"#!")?
+        .split(|byte| *byte == b'\n')
+        .next()?;
+    str::from_utf8(line)
+        .ok()?
+        .split([' ', '\t'])
+        .find(|word| !word.is_empty())
+        .map(str::to_owned)
 }
 
 /// The first bytes of the program's file.
 fn beginning(program: &OsStr) -> Option<Vec<u8>> {
     let mut head = Vec::new();
-    // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened, because a FIFO
-    // would block.
+    // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened,
+    // because a FIFO would block.
     let path = setuid::find_in_path(program).filter(|path| path.is_file())?;
-    File::open(path).ok()?.take(256).read_to_end(&mut head).ok()?;
+    File::open(path)
+        .ok()?
+        .take(256)
+        .read_to_end(&mut head)
+        .ok()?;
     Some(head)
 }
 

@@ -1,9 +1,9 @@
-//! Stops the command's processes with SIGSTOP at the deadline. While the watchdog is busy with a scan, a
-//! timer thread does it.
+//! Stops the command's processes with SIGSTOP at the deadline. While the watchdog is busy with a
+//! scan, a timer thread does it.
 //!
-//! SAFETY RULE (protocol §11): the first signal is SIGSTOP, because it can be sent without a scan, and can be
-//! undone. SIGKILL has to wait for a scan: once a parent has ended, its children can no longer be traced to
-//! the command.
+//! SAFETY RULE (protocol §11): the first signal is SIGSTOP, because it can be sent without a scan,
+//! and can be undone. SIGKILL has to wait for a scan: once a parent has ended, its children can no
+//! longer be traced to the command.
 
 use std::collections::HashSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -20,13 +20,17 @@ use crate::process::strays::Strays;
 pub(crate) struct Stopped(Vec<Identity>);
 
 impl Stopped {
-    /// Stops the group and the known processes. Then scans, and stops new processes, until a scan finds none.
+    /// Stops the group and the known processes. Then scans, and stops new processes, until a scan
+    /// finds none.
     pub(crate) fn stop_all(strays: &Strays) -> Self {
         strays.send(&[], Signal::STOP);
         let (mut seen, mut stopped) = (HashSet::new(), Vec::new());
         let mut stop = |processes: Vec<Process>| {
-            let new: Vec<Identity> =
-                processes.iter().map(Process::identity).filter(|new| seen.insert(*new)).collect();
+            let new: Vec<Identity> = processes
+                .iter()
+                .map(Process::identity)
+                .filter(|new| seen.insert(*new))
+                .collect();
             for process in new.iter().filter_map(Process::if_alive) {
                 send_to(&[process.identity()], Signal::STOP);
                 // A process that was stopped already is not ours to continue.
@@ -45,7 +49,8 @@ impl Stopped {
         Self(stopped)
     }
 
-    /// Continues the processes. Children come first, because some parents stop when they see a stopped child.
+    /// Continues the processes. Children come first, because some parents stop when they see a
+    /// stopped child.
     pub(crate) fn resume(mut self, strays: &Strays) {
         self.0.reverse();
         send_to(&self.0, Signal::CONT);
@@ -53,8 +58,8 @@ impl Stopped {
     }
 }
 
-/// Runs `work` beside a timer thread. Unless `work` has returned by then, the thread calls `request_scan` at
-/// `scan_at`, and stops the command at `deadline`.
+/// Runs `work` beside a timer thread. Unless `work` has returned by then, the thread calls
+/// `request_scan` at `scan_at`, and stops the command at `deadline`.
 pub(crate) fn with_stop_timer(
     deadline: Instant,
     strays: &Strays,
@@ -80,8 +85,8 @@ pub(crate) fn with_stop_timer(
     });
 }
 
-/// The most scans of one [`Stopped::stop_all`]. A process that the watchdog may not stop can start new ones
-/// for ever.
+/// The most scans of one [`Stopped::stop_all`]. A process that the watchdog may not stop can start
+/// new ones for ever.
 const MAX_SCANS: usize = 20;
 
 #[cfg(test)]
@@ -99,19 +104,35 @@ mod tests {
 
     #[test]
     fn the_group_and_known_processes_stop_while_the_caller_is_busy() {
-        let mut children =
-            [Command::new("sh").args(["-c", "setsid sleep 60 & wait"]).process_group(0).spawn().unwrap()];
+        let mut children = [Command::new("sh")
+            .args(["-c", "setsid sleep 60 & wait"])
+            .process_group(0)
+            .spawn()
+            .unwrap()];
         let strays = Strays::new(None, NO_TOKEN);
         strays.set_group(Group::of(Pid::from_child(&children[0])));
         wait_until("one has left the group", Duration::from_secs(10), || {
-            strays.scan().iter().filter(|process| process.group == Some(process.pid)).count() == 2
+            strays
+                .scan()
+                .iter()
+                .filter(|process| process.group == Some(process.pid))
+                .count()
+                == 2
         });
 
-        with_stop_timer(SystemClock.now(), &strays, (SystemClock.now(), &|| {}), || {
-            wait_until("both stop", Duration::from_secs(10), || {
-                strays.processes().iter().all(|process| Process::of(process.pid).unwrap().is_stopped())
-            });
-        });
+        with_stop_timer(
+            SystemClock.now(),
+            &strays,
+            (SystemClock.now(), &|| {}),
+            || {
+                wait_until("both stop", Duration::from_secs(10), || {
+                    strays
+                        .processes()
+                        .iter()
+                        .all(|process| Process::of(process.pid).unwrap().is_stopped())
+                });
+            },
+        );
 
         strays.send(&strays.processes(), Signal::KILL);
         for child in &mut children {

@@ -1,16 +1,16 @@
-//! Finds the command's processes by scans, also those that have strayed: left its process group, or lost
-//! their parent.
+//! Finds the command's processes by scans, also those that have strayed: left its process group, or
+//! lost their parent.
 //!
-//! While redsync runs on Linux, all processes of the command are its descendants. After its death, and always
-//! on other systems, init adopts the orphans. A process outside the command's group then counts as the
-//! command's if one of these holds:
+//! While redsync runs on Linux, all processes of the command are its descendants. After its death,
+//! and always on other systems, init adopts the orphans. A process outside the command's group then
+//! counts as the command's if one of these holds:
 //!
 //! - It was a descendant of redsync at an earlier scan.
 //! - It has the lock's token in its environment.
 //! - Its parent counts as the command's.
 //!
-//! A scan misses an orphan that started after the last scan, if its environment is empty (`su -`, `env -i`)
-//! or hidden.
+//! A scan misses an orphan that started after the last scan, if its environment is empty (`su -`,
+//! `env -i`) or hidden.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,8 +32,8 @@ pub(crate) fn random_digits(token: &Token) -> RandomDigits {
     *token.as_str().as_bytes().first_chunk().unwrap_or(&NO_TOKEN)
 }
 
-/// What the scans have found out about the command's processes. Threads share it, and none holds its mutex
-/// during a scan.
+/// What the scans have found out about the command's processes. Threads share it, and none holds
+/// its mutex during a scan.
 #[derive(Debug)]
 pub(crate) struct Strays {
     redsync: Option<Pid>,
@@ -53,7 +53,11 @@ struct Known {
 
 impl Strays {
     pub(crate) fn new(redsync: Option<Pid>, token: RandomDigits) -> Self {
-        Self { redsync, token, known: Mutex::default() }
+        Self {
+            redsync,
+            token,
+            known: Mutex::default(),
+        }
     }
 
     pub(crate) fn group(&self) -> Option<Group> {
@@ -71,16 +75,24 @@ impl Strays {
 
     /// Finds the processes while redsync runs, with the cheapest scan that the system allows.
     pub(crate) fn scan(&self) -> Vec<Process> {
-        if sys::HAS_SUBREAPERS { self.scan_descendants() } else { self.scan_all() }
+        if sys::HAS_SUBREAPERS {
+            self.scan_descendants()
+        } else {
+            self.scan_all()
+        }
     }
 
-    /// Finds the descendants of redsync, of the command and of known processes. On Linux, reads nothing about
-    /// other processes.
+    /// Finds the descendants of redsync, of the command and of known processes. On Linux, reads
+    /// nothing about other processes.
     pub(crate) fn scan_descendants(&self) -> Vec<Process> {
         let (own, group, known) = (Process::of(getpid()), self.living_group(), self.processes());
         self.record(Process::families(|| {
-            let mut roots = self.living_redsync().map(Process::children_of).unwrap_or_default();
-            // Children that are older than the watchdog belong to a program that became redsync by exec(2).
+            let mut roots = self
+                .living_redsync()
+                .map(Process::children_of)
+                .unwrap_or_default();
+            // Children that are older than the watchdog belong to a program that became redsync by
+            // exec(2).
             roots.retain(|child| own.is_some_and(|own| is_later(child, &own)));
             roots.extend(group.and_then(|group| Process::of(group.leader)));
             roots.extend(known.iter().filter_map(Process::refreshed));
@@ -90,10 +102,17 @@ impl Strays {
 
     /// Scans all processes of the machine. That can take longer than the lock has left.
     pub(crate) fn scan_all(&self) -> Vec<Process> {
-        let known = if sys::HAS_SUBREAPERS { self.scan_descendants() } else { self.processes() };
+        let known = if sys::HAS_SUBREAPERS {
+            self.scan_descendants()
+        } else {
+            self.processes()
+        };
         let group = self.living_group();
         let (all, has_token) = sys::processes_with_environments(&self.token);
-        let (redsync, own) = (self.living_redsync(), all.iter().find(|process| process.pid == getpid()));
+        let (redsync, own) = (
+            self.living_redsync(),
+            all.iter().find(|process| process.pid == getpid()),
+        );
         let mut found = Process::below(&all, |process| {
             group.is_some_and(|group| process.group == Some(group.leader))
                 || known.iter().any(|known| process.is_same_as(known))
@@ -110,21 +129,27 @@ impl Strays {
     pub(crate) fn send(&self, processes: &[Process], signal: Signal) {
         let group = self.group();
         group.inspect(|group| group.send(signal));
-        let outside =
-            processes.iter().filter(|process| group.is_none_or(|group| process.group != Some(group.leader)));
+        let outside = processes
+            .iter()
+            .filter(|process| group.is_none_or(|group| process.group != Some(group.leader)));
         send_to(&outside.map(Process::identity).collect::<Vec<_>>(), signal);
     }
 
     /// True if all processes that were found have ended.
     pub(crate) fn are_gone(&self) -> bool {
-        self.processes().iter().all(|process| process.refreshed().is_none())
+        self.processes()
+            .iter()
+            .all(|process| process.refreshed().is_none())
     }
 
     /// Stores the result of a scan, merged with what other threads have found meanwhile.
     fn record(&self, mut found: Vec<Process>) -> Vec<Process> {
         found.retain(|process| process.pid != getpid());
         let pids: HashSet<Pid> = found.iter().map(|process| process.pid).collect();
-        let others = self.processes().into_iter().filter(|process| !pids.contains(&process.pid));
+        let others = self
+            .processes()
+            .into_iter()
+            .filter(|process| !pids.contains(&process.pid));
         found.extend(others.filter_map(|process| process.refreshed()));
         self.known().processes.clone_from(&found);
         found
@@ -140,7 +165,8 @@ impl Strays {
 
     /// redsync's pid, or `None` after its death, when another process may reuse the pid.
     fn living_redsync(&self) -> Option<Pid> {
-        self.redsync.filter(|redsync| rustix::process::getppid() == Some(*redsync))
+        self.redsync
+            .filter(|redsync| rustix::process::getppid() == Some(*redsync))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -148,8 +174,8 @@ impl Strays {
     }
 }
 
-/// True if `process` started after `other`. Linux counts start times in hundredths of a second, other systems
-/// in seconds. If they are equal, the pids decide.
+/// True if `process` started after `other`. Linux counts start times in hundredths of a second,
+/// other systems in seconds. If they are equal, the pids decide.
 fn is_later(process: &Process, other: &Process) -> bool {
     let start = |process: &Process| (process.started, process.pid.as_raw_nonzero());
     start(process) > start(other)
@@ -164,8 +190,13 @@ mod tests {
 
     #[test]
     fn a_scan_after_the_death_of_redsync_forgets_no_process() {
-        let mut children =
-            [(); 2].map(|()| Command::new("sleep").arg("60").process_group(0).spawn().unwrap());
+        let mut children = [(); 2].map(|()| {
+            Command::new("sleep")
+                .arg("60")
+                .process_group(0)
+                .spawn()
+                .unwrap()
+        });
         let [leader, orphan] = children.each_ref().map(Pid::from_child);
         let strays = Strays::new(None, NO_TOKEN);
         strays.set_group(Group::of(leader));
@@ -192,7 +223,10 @@ mod tests {
         let command = other(100, 40);
         assert!(is_later(&other(100, 41), &command));
         assert!(is_later(&other(101, 7), &command));
-        assert!(!is_later(&other(100, 39), &command), "a child from before the command");
+        assert!(
+            !is_later(&other(100, 39), &command),
+            "a child from before the command"
+        );
         assert!(!is_later(&command, &command));
     }
 }

@@ -1,5 +1,5 @@
-//! Waits for the command to end, and after a signal for the rest of its work. Meanwhile, it forwards signals,
-//! and ends the command if the lock is about to expire.
+//! Waits for the command to end, and after a signal for the rest of its work. Meanwhile, it
+//! forwards signals, and ends the command if the lock is about to expire.
 
 use std::cell::Cell;
 use std::os::unix::process::ExitStatusExt;
@@ -46,13 +46,27 @@ pub(crate) async fn supervise(
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
     let has_warned = Cell::new(false);
-    let ended = |status| if has_warned.get() { Ended::WithoutLock(status) } else { Ended::ByItself(status) };
-    let mut supervisor = Supervisor { job, held, signals, chores: chores(held, &has_warned) };
+    let ended = |status| {
+        if has_warned.get() {
+            Ended::WithoutLock(status)
+        } else {
+            Ended::ByItself(status)
+        }
+    };
+    let mut supervisor = Supervisor {
+        job,
+        held,
+        signals,
+        chores: chores(held, &has_warned),
+    };
 
     let Some(status) = supervisor.while_held(child.ended()).await else {
-        // The command may have ended by itself while redsync stalled. Death by SIGKILL does not count,
-        // because the watchdog may have sent it.
-        return match child.status().filter(|status| status.signal() != Some(Signal::KILL.as_raw())) {
+        // The command may have ended by itself while redsync stalled. Death by SIGKILL does not
+        // count, because the watchdog may have sent it.
+        return match child
+            .status()
+            .filter(|status| status.signal() != Some(Signal::KILL.as_raw()))
+        {
             Some(status) => {
                 supervisor.job.ended(status);
                 supervisor.terminate_rest(child, status).await
@@ -65,7 +79,8 @@ pub(crate) async fn supervise(
     if let Some(Cause::Terminal { signal, is_ctrl_c }) = cause {
         supervisor.signals.record(signal, is_ctrl_c);
     }
-    // `lead` does not wait for left-over processes: they could keep the lock for ever, while no leader works.
+    // `lead` does not wait for left-over processes: they could keep the lock for ever, while no
+    // leader works.
     if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
         return supervisor.terminate_rest(child, status).await;
     }
@@ -73,8 +88,8 @@ pub(crate) async fn supervise(
         return Ok(ended(status));
     }
 
-    // SAFETY RULE (protocol §11): a signal may end a script at once, while its children still clean up. The
-    // lock stays held until all of the work has ended.
+    // SAFETY RULE (protocol §11): a signal may end a script at once, while its children still clean
+    // up. The lock stays held until all of the work has ended.
     supervisor.job.wake_rest(!held.watchdog.is_overdue());
     let rest = wait_for_rest(supervisor.job.work(), supervisor.job.has_terminal(), held);
     match supervisor.while_held(rest).await {
@@ -117,20 +132,23 @@ impl Supervisor<'_> {
     }
 
     async fn stop_or_continue(&mut self, action: Action) -> Option<()> {
-        let RunLock { guards, margins, .. } = *self.held;
+        let RunLock {
+            guards, margins, ..
+        } = *self.held;
         if action == Action::Stop {
             self.job.stop(until_left(guards, margins.terminate)).await;
         }
         self.resume().await?;
         if self.held.may_extend() {
             // The extension shows early whether the lock is lost. The guards record its result.
-            self.chores.push(Box::pin(guards.extend_without_retries().map(|_| None)));
+            self.chores
+                .push(Box::pin(guards.extend_without_retries().map(|_| None)));
         }
         Some(())
     }
 
-    /// Continues the command after redsync was stopped or stalled. Returns `None` if the lock does not allow
-    /// that: nothing renewed it meanwhile.
+    /// Continues the command after redsync was stopped or stalled. Returns `None` if the lock does
+    /// not allow that: nothing renewed it meanwhile.
     async fn resume(&mut self) -> Option<()> {
         let held = self.held;
         if held.ends_command && !held.lasts_or_extends().await {
@@ -148,7 +166,11 @@ impl Supervisor<'_> {
     async fn terminate(self, child: Child) -> Result<Ended, Failure> {
         let (in_time, max_hold) = (self.held.guards.is_valid(), self.held.reached());
         let result = terminate(child, self.job, self.held, self.signals).await?;
-        Ok(Ended::ByRedsync(Termination { in_time, max_hold, result }))
+        Ok(Ended::ByRedsync(Termination {
+            in_time,
+            max_hold,
+            result,
+        }))
     }
 
     /// Ends the processes that are left after the command itself has ended with `status`.
@@ -158,13 +180,17 @@ impl Supervisor<'_> {
             return Ok(Ended::ByItself(status));
         }
         Ok(match self.terminate(child).await? {
-            ended @ Ended::ByRedsync(Termination { result: TerminationResult::StillRuns(_), .. }) => ended,
+            ended @ Ended::ByRedsync(Termination {
+                result: TerminationResult::StillRuns(_),
+                ..
+            }) => ended,
             _ => Ended::ByItself(status),
         })
     }
 }
 
-/// What goes on beside the command from its start. `has_warned` is set at a loss under `--on-lost warn`.
+/// What goes on beside the command from its start. `has_warned` is set at a loss under
+/// `--on-lost warn`.
 fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnordered<Chore<'a>> {
     let RunLock { guards, report, .. } = *held;
     let chores = FuturesUnordered::<Chore<'a>>::new();
@@ -183,8 +209,13 @@ fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnord
             let lost = guards.lost().await;
             let name = lost.name();
             let message = match held.reached().filter(|_| lost.cause().is_none()) {
-                Some(limit) => format!("lock {name:?} reached {limit}; the command continues without it"),
-                None => format!("lock {name:?} was lost; the command continues without it: {}", cause(&lost)),
+                Some(limit) => {
+                    format!("lock {name:?} reached {limit}; the command continues without it")
+                }
+                None => format!(
+                    "lock {name:?} was lost; the command continues without it: {}",
+                    cause(&lost)
+                ),
             };
             report.warning("lost", &message);
             has_warned.set(true);
@@ -201,11 +232,18 @@ async fn wait_for_rest(work: Tree, has_terminal: bool, held: &RunLock<'_>) {
     while timeout(SLOW_REST, &mut gone).await.is_err() {
         let rest = work.living();
         // Again if all that were named have ended, but have left others.
-        if !rest.is_empty() && held.guards.is_valid() && !rest.iter().any(|pid| named.contains(pid)) {
+        if !rest.is_empty() && held.guards.is_valid() && !rest.iter().any(|pid| named.contains(pid))
+        {
             let (name, processes) = (held.name, listed(&rest));
-            let keys = if has_terminal { "; Ctrl-C sends SIGTERM, and then SIGKILL" } else { "" };
-            let message = format!("lock {name:?} stays held until the rest of the command has ended");
-            held.report.warning("still_held", &format!("{message}: {processes}{keys}"));
+            let keys = if has_terminal {
+                "; Ctrl-C sends SIGTERM, and then SIGKILL"
+            } else {
+                ""
+            };
+            let message =
+                format!("lock {name:?} stays held until the rest of the command has ended");
+            held.report
+                .warning("still_held", &format!("{message}: {processes}{keys}"));
             named = rest;
         }
     }

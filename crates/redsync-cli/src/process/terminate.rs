@@ -1,8 +1,9 @@
-//! Ends the command before its lock expires: SIGTERM first, then SIGKILL at the deadline, repeated until no
-//! process is left.
+//! Ends the command before its lock expires: SIGTERM first, then SIGKILL at the deadline, repeated
+//! until no process is left.
 //!
-//! redsync cannot end some commands: one that runs as another user, or one that waits for a disk. It warns
-//! when the lock is lost, waits for [`LOSS_TIMEOUT`], and finally reports the state of the command.
+//! redsync cannot end some commands: one that runs as another user, or one that waits for a disk.
+//! It warns when the lock is lost, waits for [`LOSS_TIMEOUT`], and finally reports the state of the
+//! command.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,35 +24,44 @@ use crate::report::Failure;
 
 /// Ends the command and all processes that it started, if possible before the lock expires.
 ///
-/// Returns at most [`LOSS_TIMEOUT`] after the last lock is lost. If a late renewal succeeds, this keeps
-/// waiting for processes that redsync may not signal, because the lock must not be released while they run.
+/// Returns at most [`LOSS_TIMEOUT`] after the last lock is lost. If a late renewal succeeds, this
+/// keeps waiting for processes that redsync may not signal, because the lock must not be released
+/// while they run.
 pub(crate) async fn terminate(
     mut child: Child,
     job: &mut Job,
     held: &RunLock<'_>,
     signals: &mut Signals,
 ) -> Result<TerminationResult, Failure> {
-    let RunLock { guards, margins, report, .. } = *held;
+    let RunLock {
+        guards,
+        margins,
+        report,
+        ..
+    } = *held;
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
     job.begin_termination();
-    // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would keep the
-    // lock.
+    // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would
+    // keep the lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
     match deadline {
         Some(deadline) => held.watchdog.send_deadline(deadline),
-        None => held.watchdog.shorten_deadline(SystemClock.now() + TERM_GRACE),
+        None => held
+            .watchdog
+            .shorten_deadline(SystemClock.now() + TERM_GRACE),
     }
     let outside = tree.send(Signal::TERM);
     held.watchdog.send_terminated();
-    // A stopped process handles SIGTERM only after SIGCONT. After the deadline, it has to stay stopped.
+    // A stopped process handles SIGTERM only after SIGCONT. After the deadline, it has to stay
+    // stopped.
     if deadline.is_some_and(|deadline| SystemClock.now() < deadline) {
         tree.send(Signal::CONT);
     }
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
-        // The time-out starts only when all locks are lost: a lock that is still held keeps other clients
-        // out.
+        // The time-out starts only when all locks are lost: a lock that is still held keeps other
+        // clients out.
         for guard in guards {
             guard.lost().await;
         }
@@ -63,8 +73,11 @@ pub(crate) async fn terminate(
     let mut unreached = Vec::new();
     let mut lost_at = None;
     let mut survivors = None;
-    let all_ended =
-        if tree.is_complete() { TerminationResult::AllEnded } else { TerminationResult::AllFoundEnded };
+    let all_ended = if tree.is_complete() {
+        TerminationResult::AllEnded
+    } else {
+        TerminationResult::AllFoundEnded
+    };
     loop {
         tokio::select! {
             biased;
@@ -80,12 +93,12 @@ pub(crate) async fn terminate(
                 tree.kill(&outside);
                 is_killed = true;
             }
-            // Repeats SIGKILL, because the first one misses a process that starts outside the group at that
-            // moment.
+            // Repeats SIGKILL, because the first one misses a process that starts outside the group
+            // at that moment.
             () = sleep(pause), if is_killed => {
                 tree.kill(&outside);
-                // The remaining processes wait for a disk, or redsync may not signal them. That may last for
-                // hours.
+                // The remaining processes wait for a disk, or redsync may not signal them. That may
+                // last for hours.
                 pause = (pause * 2).min(MAX_KILL_INTERVAL);
                 if !unreached.is_empty() && !has_warned_of_renewal && guards.remaining() > margins.terminate {
                     let (name, command) = (held.name, named(&unreached));
@@ -121,7 +134,9 @@ pub(crate) async fn terminate(
 /// Completes when SIGKILL is due.
 async fn grace(guards: &Guards, margins: Margins, deadline: Option<Instant>) {
     // If the lock is lost, another client may hold it already.
-    let Some(end) = deadline else { return sleep(TERM_GRACE).await };
+    let Some(end) = deadline else {
+        return sleep(TERM_GRACE).await;
+    };
     tokio::select! {
         () = SystemClock.sleep_until(end) => {}
         () = until_left(guards, margins.kill) => {}
@@ -152,8 +167,8 @@ pub(crate) struct Survivors {
 }
 
 impl Survivors {
-    /// Finds processes that redsync may not signal. If there are none, and redsync has sent SIGKILL, finds
-    /// those that still run.
+    /// Finds processes that redsync may not signal. If there are none, and redsync has sent
+    /// SIGKILL, finds those that still run.
     fn find(tree: &Tree, is_killed: bool) -> Option<Self> {
         let forbidden = tree.forbidden();
         let is_forbidden = !forbidden.is_empty();
@@ -199,13 +214,20 @@ impl Termination {
                 "so redsync ended the command as far as this system shows its processes".to_owned()
             }
             TerminationResult::EndedByItself(pids) => {
-                format!("and {} ended by itself: no permission to signal it", named(pids))
+                format!(
+                    "and {} ended by itself: no permission to signal it",
+                    named(pids)
+                )
             }
             TerminationResult::EndedLate(survivors, after) => {
                 let (command, after) = (named(&survivors.pids), in_words(*after));
                 match survivors.is_forbidden {
-                    true => format!("and {command} ran without it for {after}: no permission to signal it"),
-                    false => format!("and {command} ran without it for {after}, in spite of SIGKILL"),
+                    true => format!(
+                        "and {command} ran without it for {after}: no permission to signal it"
+                    ),
+                    false => {
+                        format!("and {command} ran without it for {after}, in spite of SIGKILL")
+                    }
                 }
             }
             TerminationResult::StillRuns(survivors) => {
@@ -220,22 +242,26 @@ impl Termination {
         };
         let cause = match (&self.max_hold, self.in_time) {
             (Some(_), _) => String::new(),
-            (None, true) => lost.cause().map(|_| format!(": {}", cause(lost))).unwrap_or_default(),
+            (None, true) => lost
+                .cause()
+                .map(|_| format!(": {}", cause(lost)))
+                .unwrap_or_default(),
             (None, false) => format!(": {}", cause(lost)),
         };
         format!("{why}, {what}{cause}")
     }
 }
 
-/// The time from SIGTERM to SIGKILL if the lock is already lost: enough to write a log line, but not to work.
+/// The time from SIGTERM to SIGKILL if the lock is already lost: enough to write a log line, but
+/// not to work.
 const TERM_GRACE: Duration = Duration::from_millis(20);
 
 /// The longest interval between repeated SIGKILLs.
 const MAX_KILL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long redsync waits, after the loss, for a command that it cannot end. The manual page states this
-/// value.
+/// How long redsync waits, after the loss, for a command that it cannot end. The manual page states
+/// this value.
 ///
-/// Another client may hold the lock by then, so waiting protects nothing. It only lets the last line report
-/// how long a command ran without the lock.
+/// Another client may hold the lock by then, so waiting protects nothing. It only lets the last
+/// line report how long a command ran without the lock.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(5);

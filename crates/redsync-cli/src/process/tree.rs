@@ -1,13 +1,13 @@
 //! All running processes that the command started, in any process group or session.
 //!
-//! su(1), setsid(1), a shell with job control and an inner redsync start processes outside the command's
-//! group. On Linux, redsync becomes a subreaper before the command starts: a process that loses its parent
-//! becomes a child of redsync. So all these processes are descendants of redsync. Without /proc, it only
-//! knows the group.
+//! su(1), setsid(1), a shell with job control and an inner redsync start processes outside the
+//! command's group. On Linux, redsync becomes a subreaper before the command starts: a process that
+//! loses its parent becomes a child of redsync. So all these processes are descendants of redsync.
+//! Without /proc, it only knows the group.
 //!
-//! Other systems have no subreapers. There, redsync scans all processes as the watchdog does (`strays`). A
-//! thread also scans the command's descendants periodically, so that they are known before they lose their
-//! parents.
+//! Other systems have no subreapers. There, redsync scans all processes as the watchdog does
+//! (`strays`). A thread also scans the command's descendants periodically, so that they are known
+//! before they lose their parents.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -37,21 +37,24 @@ pub(crate) struct Tree {
 /// How redsync finds the command's processes.
 #[derive(Clone, Debug)]
 pub(crate) enum Search {
-    /// Among the descendants of its own children. `others` are children that do not belong to the command:
-    /// the watchdog, and those of a program that became redsync by exec(2).
+    /// Among the descendants of its own children. `others` are children that do not belong to the
+    /// command: the watchdog, and those of a program that became redsync by exec(2).
     Children { others: Vec<Identity> },
     /// Among all processes, because init adopts the orphans.
     Everywhere(Arc<Strays>),
 }
 
 impl Search {
-    /// Makes redsync a subreaper if it can. Call this before the command starts, which has `token` in its
-    /// environment.
+    /// Makes redsync a subreaper if it can. Call this before the command starts, which has `token`
+    /// in its environment.
     pub(crate) fn before_command(token: RandomDigits) -> Self {
         match sys::become_subreaper() {
-            true => {
-                Self::Children { others: Process::own_children().iter().map(Process::identity).collect() }
-            }
+            true => Self::Children {
+                others: Process::own_children()
+                    .iter()
+                    .map(Process::identity)
+                    .collect(),
+            },
             false => Self::Everywhere(Arc::new(Strays::new(None, token))),
         }
     }
@@ -60,10 +63,15 @@ impl Search {
         if let Self::Everywhere(strays) = &self {
             strays.set_group(group);
             let strays = Arc::downgrade(strays);
-            // If the thread cannot start, scans still find processes by their group and their token.
+            // If the thread cannot start, scans still find processes by their group and their
+            // token.
             let _ = thread::Builder::new().spawn(move || keep_scanning(&strays));
         }
-        Tree { group, search: self, left_out: Rc::default() }
+        Tree {
+            group,
+            search: self,
+            left_out: Rc::default(),
+        }
     }
 }
 
@@ -72,37 +80,54 @@ fn keep_scanning(strays: &Weak<Strays>) {
     let mut pause = FIRST_PAUSE;
     loop {
         thread::sleep(pause);
-        let Some(strays) = strays.upgrade() else { return };
+        let Some(strays) = strays.upgrade() else {
+            return;
+        };
         let began = Instant::now();
         strays.scan_descendants();
         // A scan reads all processes, so a slow one lengthens the pause.
-        pause = (pause * 2).min(LONGEST_PAUSE).max(began.elapsed() * PAUSE_PER_SCAN);
+        pause = (pause * 2)
+            .min(LONGEST_PAUSE)
+            .max(began.elapsed() * PAUSE_PER_SCAN);
     }
 }
 
 impl Tree {
-    /// This tree without the orphans that are in `left_out` at the time of a call, and their descendants.
+    /// This tree without the orphans that are in `left_out` at the time of a call, and their
+    /// descendants.
     pub(crate) fn without(&self, left_out: Rc<RefCell<Vec<Identity>>>) -> Self {
-        Self { left_out, ..self.clone() }
+        Self {
+            left_out,
+            ..self.clone()
+        }
     }
 
     /// The orphans that have left redsync's session. There are none without subreapers.
     ///
     /// Includes those of an inner redsync, because they become this one's when it ends.
     pub(crate) fn detached(&self) -> Vec<Identity> {
-        let Search::Children { others } = &self.search else { return Vec::new() };
-        // Through `nix`, because `rustix` panics if the session's leader is in another PID namespace.
+        let Search::Children { others } = &self.search else {
+            return Vec::new();
+        };
+        // Through `nix`, because `rustix` panics if the session's leader is in another PID
+        // namespace.
         let session = |pid: Pid| getsid(Some(unistd::Pid::from_raw(pid.as_raw_nonzero().get())));
         let differ = |one, other| session(one).is_ok_and(|its| Ok(its) != session(other));
-        let mut found =
-            Process::own_children_with(|child| child != self.group.leader && differ(child, getpid()));
+        let mut found = Process::own_children_with(|child| {
+            child != self.group.leader && differ(child, getpid())
+        });
         found.retain(|child| !others.contains(&child.identity()));
         let mut parents = vec![self.group.leader];
         for index in 0..SEARCHED_FOR_INNER {
-            let Some(&parent) = parents.get(index) else { break };
+            let Some(&parent) = parents.get(index) else {
+                break;
+            };
             let children = sys::children_of_main_thread(parent).unwrap_or_default();
-            let detached: Vec<Pid> =
-                children.iter().copied().filter(|child| differ(*child, parent)).collect();
+            let detached: Vec<Pid> = children
+                .iter()
+                .copied()
+                .filter(|child| differ(*child, parent))
+                .collect();
             if !detached.is_empty() && name_of(parent) == name_of(getpid()) {
                 found.extend(detached.into_iter().filter_map(Process::of));
             }
@@ -111,11 +136,11 @@ impl Tree {
         found.iter().map(Process::identity).collect()
     }
 
-    /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns those outside
-    /// the group.
+    /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns
+    /// those outside the group.
     pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
-        // Scans first, because processes that start after the signal are part of the clean-up, and must not
-        // get it.
+        // Scans first, because processes that start after the signal are part of the clean-up, and
+        // must not get it.
         let all: Vec<Process> = self.processes().collect();
         let outside = self.outside_among(&all);
         self.group.send_with(&self.recipients(all), signal);
@@ -131,8 +156,8 @@ impl Tree {
         self.outside_among(&without_forwarded(all, name_of(getpid()).as_deref()))
     }
 
-    /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier scan found
-    /// outside the group.
+    /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier
+    /// scan found outside the group.
     pub(crate) fn kill(&self, known: &[Identity]) {
         self.group.kill_with(&[known, &self.outside()].concat());
     }
@@ -142,9 +167,11 @@ impl Tree {
     /// The scan may miss a process whose parent ends meanwhile. Call this twice to be sure.
     pub(crate) fn is_gone(&self) -> bool {
         let (is_none_found, may_be_zombies) = match &self.search {
-            Search::Children { others } => (self.roots(others).iter().all(Process::is_zombie), true),
-            // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must also
-            // report the group as empty.
+            Search::Children { others } => {
+                (self.roots(others).iter().all(Process::is_zombie), true)
+            }
+            // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must
+            // also report the group as empty.
             Search::Everywhere(strays) => (
                 strays.are_gone() && strays.scan_all().is_empty(),
                 self.group.is_forbidden() || self.group.is_replaced(),
@@ -176,19 +203,28 @@ impl Tree {
 
     /// All running processes, without zombies.
     pub(crate) fn living(&self) -> Vec<Pid> {
-        self.or_leader(self.processes().map(|process| process.pid).collect(), !self.group.is_empty())
+        self.or_leader(
+            self.processes().map(|process| process.pid).collect(),
+            !self.group.is_empty(),
+        )
     }
 
     /// The running processes that redsync may not signal.
     pub(crate) fn forbidden(&self) -> Vec<Pid> {
-        let pids = self.processes().map(|process| process.pid).filter(|pid| is_forbidden(*pid));
+        let pids = self
+            .processes()
+            .map(|process| process.pid)
+            .filter(|pid| is_forbidden(*pid));
         self.or_leader(pids.collect(), self.group.is_forbidden())
     }
 
     /// The processes that are not stopped, and that neither redsync nor its watchdog may stop.
     pub(crate) fn unstoppable(&self) -> Vec<Pid> {
         let running = self.processes().filter(|process| !process.is_stopped());
-        running.map(|process| process.pid).filter(|pid| is_forbidden(*pid)).collect()
+        running
+            .map(|process| process.pid)
+            .filter(|pid| is_forbidden(*pid))
+            .collect()
     }
 
     /// The running processes outside the group.
@@ -214,12 +250,14 @@ impl Tree {
     /// The command, and the orphans that redsync has inherited from it.
     fn roots(&self, others: &[Identity]) -> Vec<Process> {
         let (mut children, left_out) = (Process::own_children(), self.left_out.borrow());
-        children.retain(|child| !others.contains(&child.identity()) && !left_out.contains(&child.identity()));
+        children.retain(|child| {
+            !others.contains(&child.identity()) && !left_out.contains(&child.identity())
+        });
         children
     }
 
-    /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its members,
-    /// returns its leader instead.
+    /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its
+    /// members, returns its leader instead.
     fn or_leader(&self, pids: Vec<Pid>, is_match: bool) -> Vec<Pid> {
         if pids.is_empty() && is_match && !sys::shows_all_processes() {
             vec![self.group.leader]
@@ -235,7 +273,8 @@ const POLL: Duration = Duration::from_millis(5);
 /// The limit of the back-off between polls. The release can be late by this much.
 pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);
 
-/// An inner redsync is near the command. A search of all processes would cost too much at each look.
+/// An inner redsync is near the command. A search of all processes would cost too much at each
+/// look.
 const SEARCHED_FOR_INNER: usize = 8;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);

@@ -1,16 +1,17 @@
-//! The watchdog: a second process that ends the command if redsync stalls or dies. No process of the command
-//! runs after the deadline, which is shortly before the lock expires.
+//! The watchdog: a second process that ends the command if redsync stalls or dies. No process of
+//! the command runs after the deadline, which is shortly before the lock expires.
 //!
-//! `run` starts this program a second time, before the command. The watchdog reads from a pipe. redsync
-//! writes the lock's token and the first deadline, then the command's group, and a new deadline after each
-//! renewal.
+//! `run` starts this program a second time, before the command. The watchdog reads from a pipe.
+//! redsync writes the lock's token and the first deadline, then the command's group, and a new
+//! deadline after each renewal.
 //!
-//! If a deadline passes, redsync is stopped or has stalled. The watchdog then stops the command's processes
-//! (`stop_timer`). It continues them if a later deadline arrives, and kills them one expiry later, when none
-//! can arrive any more.
+//! If a deadline passes, redsync is stopped or has stalled. The watchdog then stops the command's
+//! processes (`stop_timer`). It continues them if a later deadline arrives, and kills them one
+//! expiry later, when none can arrive any more.
 //!
-//! If redsync dies, the kernel closes the pipe. On Linux, it also sends SIGTERM to the command itself
-//! (`child`). The watchdog sends SIGTERM to the other processes (`strays`), and SIGKILL at the deadline.
+//! If redsync dies, the kernel closes the pipe. On Linux, it also sends SIGTERM to the command
+//! itself (`child`). The watchdog sends SIGTERM to the other processes (`strays`), and SIGKILL at
+//! the deadline.
 
 use std::cell::Cell;
 use std::env;
@@ -44,8 +45,8 @@ use crate::process::strays::{NO_TOKEN, Strays, random_digits};
 use crate::report::Report;
 use crate::sys;
 
-/// redsync's end of the pipe. Dropping it without [`dismiss`](Self::dismiss) makes the watchdog end the
-/// command.
+/// redsync's end of the pipe. Dropping it without [`dismiss`](Self::dismiss) makes the watchdog end
+/// the command.
 pub(crate) struct Watchdog {
     process: Option<Child>,
     /// True if a command may have started.
@@ -61,8 +62,8 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Starts a watchdog.
     ///
-    /// Call this before the command starts. Until [`watch`](Self::watch), the watchdog does not know the
-    /// command.
+    /// Call this before the command starts. Until [`watch`](Self::watch), the watchdog does not
+    /// know the command.
     pub(crate) fn start(expiry: Duration, report: &Report) -> Self {
         let started = sys::this_program().ok_or_else(|| io::Error::other(sys::WHY_NO_PROGRAM));
         let process = started.and_then(|program| Self::spawn(&program, expiry));
@@ -102,8 +103,8 @@ impl Watchdog {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // A group of its own, because signals for redsync's group (Ctrl-C, `kill -9 -GROUP`) must not
-            // reach the watchdog.
+            // A group of its own, because signals for redsync's group (Ctrl-C, `kill -9 -GROUP`)
+            // must not reach the watchdog.
             .process_group(0)
             .spawn()?;
         let pipe = watchdog.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -113,8 +114,8 @@ impl Watchdog {
     }
 
     /// Sends the lock's token. Call this before the command starts: if redsync dies before
-    /// [`watch`](Self::watch), the watchdog finds the command by its token. Returns false if the watchdog has
-    /// ended.
+    /// [`watch`](Self::watch), the watchdog finds the command by its token. Returns false if the
+    /// watchdog has ended.
     pub(crate) fn expect(&self, token: &Token) -> bool {
         self.expects_command.set(true);
         self.write_bytes(&random_digits(token))
@@ -129,7 +130,8 @@ impl Watchdog {
     pub(crate) fn send_deadline(&self, deadline: Instant) {
         if self.last_deadline.get() != Some(deadline) {
             self.write(deadline.as_nanos());
-            // Checked after the write, because the old deadline may pass while redsync stalls just before it.
+            // Checked after the write, because the old deadline may pass while redsync stalls just
+            // before it.
             if self.is_overdue() {
                 self.has_missed_deadline.set(true);
                 self.has_ever_missed_deadline.set(true);
@@ -138,27 +140,41 @@ impl Watchdog {
         }
     }
 
-    /// Reports that the command has received SIGTERM. If redsync dies after this, the watchdog sends no
-    /// second one, which could abort a clean-up.
+    /// Reports that the command has received SIGTERM. If redsync dies after this, the watchdog
+    /// sends no second one, which could abort a clean-up.
     pub(crate) fn send_terminated(&self) {
         self.write(TERMINATED);
     }
 
     /// Moves the deadline, but only to an earlier time.
     pub(crate) fn shorten_deadline(&self, deadline: Instant) {
-        self.send_deadline(self.last_deadline.get().map_or(deadline, |last| last.min(deadline)));
+        self.send_deadline(
+            self.last_deadline
+                .get()
+                .map_or(deadline, |last| last.min(deadline)),
+        );
     }
 
     /// True if the watchdog may have stopped the command.
     pub(crate) fn is_overdue(&self) -> bool {
-        let has_passed = self.last_deadline.get().is_some_and(|deadline| deadline <= SystemClock.now());
+        let has_passed = self
+            .last_deadline
+            .get()
+            .is_some_and(|deadline| deadline <= SystemClock.now());
         self.process.is_some() && (has_passed || self.has_missed_deadline.get())
     }
 
-    /// Completes if [`is_overdue`](Self::is_overdue). It registers no waker: after a stall, the caller's
-    /// timers are due and poll it.
+    /// Completes if [`is_overdue`](Self::is_overdue). It registers no waker: after a stall, the
+    /// caller's timers are due and poll it.
     pub(crate) async fn overdue(&self) {
-        poll_fn(|_| if self.is_overdue() { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|_| {
+            if self.is_overdue() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
     }
 
     /// True if redsync has missed a deadline since the last call.
@@ -166,26 +182,27 @@ impl Watchdog {
         self.has_missed_deadline.take()
     }
 
-    /// Ends the watchdog without harm to the command. The `reaper` waits for its exit, so the release is not
-    /// delayed.
+    /// Ends the watchdog without harm to the command. The `reaper` waits for its exit, so the
+    /// release is not delayed.
     pub(crate) fn dismiss(mut self, reaper: &Reaper) {
         if let Some(killed) = self.kill() {
             reaper.reap_before_exit(killed);
         }
     }
 
-    /// Kills the watchdog, because after a short command it is still starting up, and would be slow to exit.
-    /// Returns `None` if it has ended already.
+    /// Kills the watchdog, because after a short command it is still starting up, and would be slow
+    /// to exit. Returns `None` if it has ended already.
     fn kill(&mut self) -> Option<Pid> {
         let may_have_stopped = self.has_ever_missed_deadline.get() || self.is_overdue();
         let mut process = self.process.take()?;
-        // An open pipe proves that the pid is still the watchdog's. The reaper may have reaped it long ago.
+        // An open pipe proves that the pid is still the watchdog's. The reaper may have reaped it
+        // long ago.
         match process.stdin.as_ref()?.write_all(&DISMISSED.to_le_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => None,
-            // Not killed, because it must first continue the processes that it has stopped. Then it exits.
-            _ if may_have_stopped => {
-                Some(Pid::from_child(&process)).filter(|pid| kill_process(*pid, Signal::CONT).is_ok())
-            }
+            // Not killed, because it must first continue the processes that it has stopped. Then it
+            // exits.
+            _ if may_have_stopped => Some(Pid::from_child(&process))
+                .filter(|pid| kill_process(*pid, Signal::CONT).is_ok()),
             _ => process.kill().ok().map(|()| Pid::from_child(&process)),
         }
     }
@@ -196,7 +213,10 @@ impl Watchdog {
 
     /// Returns false if the watchdog has ended, or has not read for hours.
     fn write_bytes(&self, bytes: &[u8]) -> bool {
-        let pipe = self.process.as_ref().and_then(|process| process.stdin.as_ref());
+        let pipe = self
+            .process
+            .as_ref()
+            .and_then(|process| process.stdin.as_ref());
         pipe.is_none_or(|mut pipe| pipe.write_all(bytes).is_ok())
     }
 }
@@ -212,8 +232,8 @@ impl Drop for Watchdog {
     }
 }
 
-/// The argument that makes this program a watchdog. It is not a subcommand, so the help, the completions and
-/// the suggestions do not show it.
+/// The argument that makes this program a watchdog. It is not a subcommand, so the help, the
+/// completions and the suggestions do not show it.
 const ARGUMENT: &str = "__watch";
 
 /// Special words on the pipe, in place of a deadline.
@@ -249,12 +269,19 @@ impl InternalProcess {
 
 /// The main function of the watchdog. Returns `None` if there was nothing to end.
 fn watch() -> Option<()> {
-    // Blocks signals that are meant for redsync or its whole session. The watchdog ends after redsync.
+    // Blocks signals that are meant for redsync or its whole session. The watchdog ends after
+    // redsync.
     let _ = ignored_signals().thread_block();
     sys::set_process_name(c"redsync-watch");
-    let redsync = env::args().nth(2).and_then(|pid| Pid::from_raw(pid.parse().ok()?));
-    let expiry =
-        Duration::from_millis(env::args().nth(3).and_then(|millis| millis.parse().ok()).unwrap_or(0));
+    let redsync = env::args()
+        .nth(2)
+        .and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+    let expiry = Duration::from_millis(
+        env::args()
+            .nth(3)
+            .and_then(|millis| millis.parse().ok())
+            .unwrap_or(0),
+    );
     // Unbuffered, because poll(2) would not see words that are in a buffer.
     let mut pipe = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     let mut token = NO_TOKEN;
@@ -266,26 +293,43 @@ fn watch() -> Option<()> {
     let program = redsync.and_then(sys::name_of);
     let scan = || {
         strays.scan();
-        had_handler.store(strays.group().is_some_and(handles_sigterm), Ordering::Relaxed);
+        had_handler.store(
+            strays.group().is_some_and(handles_sigterm),
+            Ordering::Relaxed,
+        );
     };
     with_scan_thread(scan, |request_scan| {
-        let deadline = enforce_deadlines(&mut pipe, first, expiry, &strays, &is_terminated, request_scan)?;
+        let deadline = enforce_deadlines(
+            &mut pipe,
+            first,
+            expiry,
+            &strays,
+            &is_terminated,
+            request_scan,
+        )?;
         let died = SystemClock.now();
-        with_stop_timer(deadline, &strays, (last_scan(deadline, expiry), request_scan), || {
-            match strays.group() {
-                Some(command) => {
-                    let may_clean_up = handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
-                    let clean_up = match is_terminated.get() {
-                        true => Some(Instant::from_nanos(0)),
-                        false => may_clean_up.then(|| died - NOTICE_TIME),
-                    };
-                    terminate(command, &strays, program.as_deref(), clean_up, deadline);
+        with_stop_timer(
+            deadline,
+            &strays,
+            (last_scan(deadline, expiry), request_scan),
+            || {
+                match strays.group() {
+                    Some(command) => {
+                        let may_clean_up =
+                            handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
+                        let clean_up = match is_terminated.get() {
+                            true => Some(Instant::from_nanos(0)),
+                            false => may_clean_up.then(|| died - NOTICE_TIME),
+                        };
+                        terminate(command, &strays, program.as_deref(), clean_up, deadline);
+                    }
+                    // redsync died before it sent the command's pid. The kernel has usually sent
+                    // SIGTERM to the command, unless redsync died before the command had requested
+                    // the parent-death signal.
+                    None => sleep(deadline.saturating_since(died).min(GRACE)),
                 }
-                // redsync died before it sent the command's pid. The kernel has usually sent SIGTERM to the
-                // command, unless redsync died before the command had requested the parent-death signal.
-                None => sleep(deadline.saturating_since(died).min(GRACE)),
-            }
-        });
+            },
+        );
         kill(&strays);
         Some(())
     })
@@ -293,7 +337,9 @@ fn watch() -> Option<()> {
 
 fn ignored_signals() -> SigSet {
     use signal::Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
-    [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2].into_iter().collect()
+    [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2]
+        .into_iter()
+        .collect()
 }
 
 fn group_of(word: u64) -> Option<Group> {
@@ -302,8 +348,8 @@ fn group_of(word: u64) -> Option<Group> {
     Some(Group::of(leader))
 }
 
-/// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync dismissed
-/// the watchdog.
+/// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync
+/// dismissed the watchdog.
 fn enforce_deadlines(
     pipe: &mut File,
     mut deadline: Instant,
@@ -326,7 +372,9 @@ fn enforce_deadlines(
         };
         // Reads first, so that a watchdog that was itself delayed does not act on an old deadline.
         if is_readable(pipe, next) {
-            let Some(word) = read_word(pipe) else { return Some(deadline) };
+            let Some(word) = read_word(pipe) else {
+                return Some(deadline);
+            };
             match (word, strays.group()) {
                 (DISMISSED, _) => {
                     if let Some(stopped) = stopped {
@@ -337,7 +385,8 @@ fn enforce_deadlines(
                 (TERMINATED, _) => is_terminated.set(true),
                 (_, None) => {
                     strays.set_group(group_of(word)?);
-                    // The command may have started after the deadline, if redsync stalled just before.
+                    // The command may have started after the deadline, if redsync stalled just
+                    // before.
                     if stopped.is_some() {
                         strays.send(&[], Signal::STOP);
                         is_killed = false;
@@ -355,8 +404,8 @@ fn enforce_deadlines(
         } else if SystemClock.now() < next || is_killed {
             // Nothing is due yet.
         } else if stopped.is_some() {
-            // Stopped processes keep their connections and files, and any SIGCONT would let them run without
-            // the lock.
+            // Stopped processes keep their connections and files, and any SIGCONT would let them
+            // run without the lock.
             send_sigkill(strays, &strays.scan());
             is_killed = true;
         } else if next == deadline {
@@ -368,20 +417,24 @@ fn enforce_deadlines(
     }
 }
 
-/// The time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all processes without
-/// another scan.
+/// The time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all processes
+/// without another scan.
 fn last_scan(deadline: Instant, expiry: Duration) -> Instant {
     deadline - (expiry / 4).min(Duration::from_secs(2))
 }
 
-/// Runs `work` beside a thread that scans on request. Requests during a scan coalesce into one more scan.
+/// Runs `work` beside a thread that scans on request. Requests during a scan coalesce into one more
+/// scan.
 ///
-/// SAFETY RULE (protocol §11): scans run on their own thread, so that a slow one does not delay SIGSTOP.
+/// SAFETY RULE (protocol §11): scans run on their own thread, so that a slow one does not delay
+/// SIGSTOP.
 fn with_scan_thread<T>(scan: impl Fn() + Sync, work: impl FnOnce(&(dyn Fn() + Sync)) -> T) -> T {
     let scan = &scan;
     thread::scope(|scope| {
         let (sender, requests) = mpsc::sync_channel(1);
-        match thread::Builder::new().spawn_scoped(scope, move || requests.iter().for_each(|()| scan())) {
+        match thread::Builder::new()
+            .spawn_scoped(scope, move || requests.iter().for_each(|()| scan()))
+        {
             Ok(_) => work(&|| _ = sender.try_send(())),
             Err(_) => work(scan),
         }
@@ -390,8 +443,8 @@ fn with_scan_thread<T>(scan: impl Fn() + Sync, work: impl FnOnce(&(dyn Fn() + Sy
 
 /// Waits for a word or the end of the pipe. May return false before `until`.
 fn is_readable(pipe: &File, until: Instant) -> bool {
-    let wait =
-        Timespec::try_from(until.saturating_since(SystemClock.now()).min(LONGEST_WAIT)).unwrap_or_default();
+    let wait = Timespec::try_from(until.saturating_since(SystemClock.now()).min(LONGEST_WAIT))
+        .unwrap_or_default();
     poll(&mut [PollFd::new(pipe, PollFlags::IN)], Some(&wait)) == Ok(1)
 }
 
@@ -407,8 +460,8 @@ fn handles_sigterm(command: Group) -> bool {
 
 /// Sends SIGTERM, and waits until all processes have ended or the deadline has come.
 ///
-/// Some processes have had SIGTERM already: the command from Linux, or all of them from redsync. A process
-/// that started after `clean_up` may belong to a signal handler's clean-up, and gets none.
+/// Some processes have had SIGTERM already: the command from Linux, or all of them from redsync. A
+/// process that started after `clean_up` may belong to a signal handler's clean-up, and gets none.
 fn terminate(
     command: Group,
     strays: &Strays,
@@ -422,22 +475,32 @@ fn terminate(
     }
     let mut found = strays.scan_all();
     let recipients = without_forwarded(found.clone(), program);
-    // Linux cancels the parent-death signal if a process changes its credentials. Other systems have no such
-    // signal.
-    if sys::has_other_credentials(command.leader) || (!sys::SIGNALS_AT_DEATH && clean_up.is_none()) {
+    // Linux cancels the parent-death signal if a process changes its credentials. Other systems
+    // have no such signal.
+    if sys::has_other_credentials(command.leader) || (!sys::SIGNALS_AT_DEATH && clean_up.is_none())
+    {
         strays.send(&recipients, Signal::TERM);
     } else {
         // Some programs treat a second SIGTERM as an order to hurry.
         let is_work = |process: &&Process| {
-            process.pid != command.leader && clean_up.is_none_or(|since| sys::started_before(process, since))
+            process.pid != command.leader
+                && clean_up.is_none_or(|since| sys::started_before(process, since))
         };
-        send_to(&recipients.iter().filter(is_work).map(Process::identity).collect::<Vec<_>>(), Signal::TERM);
+        send_to(
+            &recipients
+                .iter()
+                .filter(is_work)
+                .map(Process::identity)
+                .collect::<Vec<_>>(),
+            Signal::TERM,
+        );
     }
     // After the deadline, another client may hold the lock, so stopped processes must not run on.
     if is_in_time() {
         strays.send(&recipients, Signal::CONT);
     }
-    while is_in_time() && !(found.is_empty() && (command.is_empty() || sys::shows_all_processes())) {
+    while is_in_time() && !(found.is_empty() && (command.is_empty() || sys::shows_all_processes()))
+    {
         sleep(POLL);
         // They may have started clean-up processes before they ended.
         if strays.are_gone() {
@@ -450,10 +513,12 @@ fn terminate(
 fn kill(strays: &Strays) {
     Stopped::stop_all(strays);
     for _ in 0..KILLS {
-        // Scans first: once a parent has ended, its children can no longer be traced to the command.
+        // Scans first: once a parent has ended, its children can no longer be traced to the
+        // command.
         let found = strays.scan_all();
         send_sigkill(strays, &found);
-        // Without the command's pid, an empty scan proves nothing: its token shows only after exec(2).
+        // Without the command's pid, an empty scan proves nothing: its token shows only after
+        // exec(2).
         if found.is_empty() && strays.group().is_some() {
             return;
         }
@@ -461,12 +526,15 @@ fn kill(strays: &Strays) {
     }
 }
 
-/// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the permission
-/// to kill them.
+/// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the
+/// permission to kill them.
 fn send_sigkill(strays: &Strays, processes: &[Process]) {
     strays.send(&[], Signal::KILL);
     // Also by pid, because a process may have left the group since the scan.
-    send_to(&processes.iter().map(Process::identity).collect::<Vec<_>>(), Signal::KILL);
+    send_to(
+        &processes.iter().map(Process::identity).collect::<Vec<_>>(),
+        Signal::KILL,
+    );
     strays.send(processes, Signal::CONT);
 }
 
@@ -479,8 +547,9 @@ const FIRST_SCAN: Duration = Duration::from_millis(50);
 /// The longest time-out for poll(2), whose clock stands still while the machine is suspended.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// How many times the watchdog sends SIGKILL. A repetition finds processes that started during the last scan.
-/// Processes that wait for a disk, or that the watchdog may not signal, survive all of them.
+/// How many times the watchdog sends SIGKILL. A repetition finds processes that started during the
+/// last scan. Processes that wait for a disk, or that the watchdog may not signal, survive all of
+/// them.
 const KILLS: usize = 20;
 
 /// The time until SIGKILL, at most, for a command whose pid redsync did not send before it died.
@@ -520,8 +589,10 @@ mod tests {
             let (reader, mut writer) = io::pipe().unwrap();
             writer.write_all(&bytes).unwrap();
             drop(writer);
-            let (mut pipe, strays) =
-                (File::from(std::os::fd::OwnedFd::from(reader)), Strays::new(None, NO_TOKEN));
+            let (mut pipe, strays) = (
+                File::from(std::os::fd::OwnedFd::from(reader)),
+                Strays::new(None, NO_TOKEN),
+            );
             let deadline = enforce_deadlines(
                 &mut pipe,
                 Instant::from_nanos(NEVER),
@@ -533,7 +604,10 @@ mod tests {
             Some((strays.group()?.leader.as_raw_nonzero().get(), deadline))
         };
         let at = Instant::from_nanos;
-        assert_eq!(read(&[42, NEVER + 5, NEVER + 9], &[]), Some((42, at(NEVER + 9))));
+        assert_eq!(
+            read(&[42, NEVER + 5, NEVER + 9], &[]),
+            Some((42, at(NEVER + 9)))
+        );
         assert_eq!(
             read(&[42, NEVER + 5, NEVER + 9], &[1, 2, 3]),
             Some((42, at(NEVER + 9))),

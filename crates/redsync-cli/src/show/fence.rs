@@ -20,10 +20,12 @@ pub(crate) enum FenceState {
 }
 
 impl FenceState {
-    /// Only the counters of nodes where the holder has a lease count. Failed attempts may have raised the
-    /// others.
+    /// Only the counters of nodes where the holder has a lease count. Failed attempts may have
+    /// raised the others.
     pub(crate) fn of(inspection: &Inspection) -> Self {
-        let Some(holder) = inspection.holder() else { return Self::Nothing };
+        let Some(holder) = inspection.holder() else {
+            return Self::Nothing;
+        };
         let has_counter = |report: &NodeReport| {
             report.fence.is_some()
                 && matches!(&report.answer, Ok(Some(there)) if there.token() == holder.token())
@@ -70,7 +72,9 @@ pub(crate) fn advice(error: &Error, prefix: &str) -> Option<String> {
     let is_uncounted = |error: &&NodeError| matches!(error, NodeError::Failed { source, .. } if source.code() == Some(UNCOUNTED));
     let mut uncounted = error.nodes().iter().filter(is_uncounted).peekable();
     uncounted.peek()?;
-    let key = error.name().filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));
+    let key = error
+        .name()
+        .filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));
     Some(match key.and_then(|name| name.with_prefix(prefix).ok()) {
         Some(name) => format!(
             "; delete the key {} if its value is junk (the counter restarts from the current time), or use --no-fence",

@@ -15,10 +15,16 @@ pub(crate) fn in_words_of(holder: &Holder) -> String {
     let who = who(holder);
     let mut text = match (holder.time_left(), holder.renews()) {
         (TimeLeft::For(left), Some(true)) => {
-            format!("held by {who}, renewing (free in {} unless renewed)", in_words(left))
+            format!(
+                "held by {who}, renewing (free in {} unless renewed)",
+                in_words(left)
+            )
         }
         (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
-            format!("held by {who} (free in {} unless one of them renews)", in_words(left))
+            format!(
+                "held by {who} (free in {} unless one of them renews)",
+                in_words(left)
+            )
         }
         (TimeLeft::For(left), _) => format!("held by {who} for another {}", in_words(left)),
         (TimeLeft::Forever, _) => {
@@ -68,8 +74,9 @@ pub(crate) fn in_few_words(holder: &Holder) -> String {
 /// `web-1:20`, or `web-1:20 "nightly backup"` if the holder has a payload.
 pub(crate) fn who(holder: &Holder) -> String {
     // The payload of a run record is not for people.
-    let is_of_record =
-        |payload: &str| ScheduledTime::in_payload(payload).is_some_and(|time| time.payload() == payload);
+    let is_of_record = |payload: &str| {
+        ScheduledTime::in_payload(payload).is_some_and(|time| time.payload() == payload)
+    };
     match holder.payload().filter(|payload| !is_of_record(payload)) {
         Some(payload) => format!("{holder} {payload:?}"),
         None => holder.to_string(),
@@ -91,10 +98,10 @@ pub(crate) fn left_in_words(holder: &Holder) -> String {
 
 /// Adds the holder's members to a lock's JSON object, or nulls without a holder.
 ///
-/// `expires` is false for a key without an expiry, and null if that is unknown. `time_left_ms` is null in
-/// both cases. `since_ms`, in milliseconds since 1970, and `since` are when the holder requested the lock, by
-/// its own clock. `renews` is whether it renews its lease. These three are null for holders that use other
-/// libraries.
+/// `expires` is false for a key without an expiry, and null if that is unknown. `time_left_ms` is
+/// null in both cases. `since_ms`, in milliseconds since 1970, and `since` are when the holder
+/// requested the lock, by its own clock. `renews` is whether it renews its lease. These three are
+/// null for holders that use other libraries.
 pub(crate) fn add_to(object: &mut Value, holder: Option<&Holder>) {
     let left = holder.map(Holder::time_left);
     let since = holder.and_then(Holder::since);
@@ -137,27 +144,46 @@ mod tests {
         let left = TimeLeft::For(Duration::from_millis(7_300));
         let renewed = in_words_of(&holder(Some(true), left));
         assert!(
-            renewed
-                .starts_with("held by web-1:20, renewing (free in 7.3 s unless renewed), requested 3 min "),
+            renewed.starts_with(
+                "held by web-1:20, renewing (free in 7.3 s unless renewed), requested 3 min "
+            ),
             "{renewed}"
         );
         let not_renewed = in_words_of(&holder(Some(false), left));
         let begin = "held by web-1:20 for another 7.3 s, not renewing, requested 3 min ";
         assert!(not_renewed.starts_with(begin), "{not_renewed}");
-        assert_eq!(in_words_of(&holder(None, left)), "held by web-1:20 for another 7.3 s");
-        assert_eq!(in_few_words(&holder(Some(true), left)), "held by web-1:20, renewing (7.3 s left)");
-        assert_eq!(in_few_words(&holder(None, left)), "held by web-1:20, 7.3 s left");
+        assert_eq!(
+            in_words_of(&holder(None, left)),
+            "held by web-1:20 for another 7.3 s"
+        );
+        assert_eq!(
+            in_few_words(&holder(Some(true), left)),
+            "held by web-1:20, renewing (7.3 s left)"
+        );
+        assert_eq!(
+            in_few_words(&holder(None, left)),
+            "held by web-1:20, 7.3 s left"
+        );
     }
 
     #[test]
     fn readers_are_named_together() {
         let readers = Holder::new(Token::READERS, TimeLeft::For(Duration::from_millis(7_300)));
-        assert_eq!(in_words_of(&readers), "held by readers (free in 7.3 s unless one of them renews)");
-        assert_eq!(in_few_words(&readers), "held by readers, free in 7.3 s unless renewed");
+        assert_eq!(
+            in_words_of(&readers),
+            "held by readers (free in 7.3 s unless one of them renews)"
+        );
+        assert_eq!(
+            in_few_words(&readers),
+            "held by readers, free in 7.3 s unless renewed"
+        );
         let reader = || holder(Some(true), TimeLeft::Forever);
         assert_eq!(readers_in_words(&[reader()]), "1 reader: web-1:20");
         let many = readers_in_words(&std::array::from_fn::<_, 12, _>(|_| reader()));
-        assert!(many.starts_with("12 readers: web-1:20, ") && many.ends_with(" and 2 more"), "{many}");
+        assert!(
+            many.starts_with("12 readers: web-1:20, ") && many.ends_with(" and 2 more"),
+            "{many}"
+        );
         assert_eq!(reader_in_json(&reader())["owner"], "web-1:20");
     }
 
@@ -165,8 +191,14 @@ mod tests {
     fn json_has_the_facts_of_the_token_and_null_for_missing_ones() {
         let mut object = json!({});
         add_to(&mut object, Some(&holder(Some(true), TimeLeft::Forever)));
-        assert_eq!((&object["renews"], &object["expires"]), (&json!(true), &json!(false)));
-        assert!(object["since_ms"].is_u64() && object["since"].as_str().unwrap().ends_with('Z'), "{object}");
+        assert_eq!(
+            (&object["renews"], &object["expires"]),
+            (&json!(true), &json!(false))
+        );
+        assert!(
+            object["since_ms"].is_u64() && object["since"].as_str().unwrap().ends_with('Z'),
+            "{object}"
+        );
         add_to(&mut object, Some(&holder(None, TimeLeft::Unknown)));
         for member in ["renews", "since_ms", "since", "expires", "time_left_ms"] {
             assert_eq!(object[member], Value::Null, "{member}");

@@ -20,7 +20,8 @@ pub(crate) const fn urgency(state: JobState) -> u8 {
     }
 }
 
-/// Returns a row for each job. If the rows would be too wide, the last columns move to lines below each row.
+/// Returns a row for each job. If the rows would be too wide, the last columns move to lines below
+/// each row.
 pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
     let now = Duration::from_millis(now_in_millis());
     let rows: Vec<_> = jobs.iter().map(|job| row(job, grace, now)).collect();
@@ -31,7 +32,8 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
             *width = cell.chars().count().max(*width);
         }
     }
-    while widths.len() > FIXED_COLUMNS && widths.iter().map(|width| width + 2).sum::<usize>() > MAX_WIDTH + 2
+    while widths.len() > FIXED_COLUMNS
+        && widths.iter().map(|width| width + 2).sum::<usize>() > MAX_WIDTH + 2
     {
         widths.pop();
     }
@@ -54,19 +56,29 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
 /// The lines of `status` that the run record cannot give. Each begins with a line break.
 pub(crate) fn status_lines(job: &Job) -> String {
     let now = Duration::from_millis(now_in_millis());
-    let mut text = format!("\n  the job's state is {}", state_name(job.state(DEFAULT_GRACE)));
+    let mut text = format!(
+        "\n  the job's state is {}",
+        state_name(job.state(DEFAULT_GRACE))
+    );
     if let Some(schedule) = &job.schedule {
-        text.push_str(&format!("; its schedule is {}", clean(schedule, usize::MAX)));
+        text.push_str(&format!(
+            "; its schedule is {}",
+            clean(schedule, usize::MAX)
+        ));
     }
 
     if let Some(failure) = &job.last_failure {
-        text.push_str(&format!("\n  it last failed {}", attempt_in_text(failure, now)));
+        text.push_str(&format!(
+            "\n  it last failed {}",
+            attempt_in_text(failure, now)
+        ));
     }
     text
 }
 
 pub(crate) fn in_json(job: &Job, grace: Duration) -> Value {
-    let running = |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
+    let running =
+        |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
     json!({
         "name": job.name.as_str(),
         "state": state_name(job.state(grace)),
@@ -83,7 +95,8 @@ pub(crate) fn in_json(job: &Job, grace: Duration) -> Value {
 pub(crate) fn in_prometheus_format(jobs: &[Job], prefix: &str) -> String {
     const GAUGE: &str = "redsync_job_due_timestamp_seconds";
 
-    let mut text = format!("# HELP {GAUGE} The first scheduled time of a job since its last success.\n");
+    let mut text =
+        format!("# HELP {GAUGE} The first scheduled time of a job since its last success.\n");
     text.push_str(&format!("# TYPE {GAUGE} gauge\n"));
     for job in jobs {
         let mut labels = format!("name={}", label_value(job.name.as_str()));
@@ -96,7 +109,12 @@ pub(crate) fn in_prometheus_format(jobs: &[Job], prefix: &str) -> String {
 }
 
 fn label_value(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+    format!(
+        "\"{}\"",
+        text.replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+    )
 }
 
 fn row(job: &Job, grace: Duration, now: Duration) -> [String; 6] {
@@ -134,7 +152,11 @@ fn running_in_text(job: &Job) -> Option<String> {
 /// `3 h 2 min ago on web-1:20: exit code 3`.
 fn attempt_in_text(attempt: &JobAttempt, now: Duration) -> String {
     // The other machine's clock may be a little ahead.
-    let began = attempt.holder.since().map_or(attempt.scheduled, Duration::from_millis).min(now);
+    let began = attempt
+        .holder
+        .since()
+        .map_or(attempt.scheduled, Duration::from_millis)
+        .min(now);
     let text = format!("{} on {}", relative(began, now), owner(&attempt.holder));
 
     match &attempt.reason {
@@ -178,7 +200,14 @@ const fn state_name(state: JobState) -> &'static str {
 /// How late a job may start before it is overdue, unless `--grace` says otherwise.
 pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(300);
 
-const HEADINGS: [&str; 6] = ["JOB", "STATE", "SCHEDULE", "NEXT", "LAST SUCCESS", "LAST FAILURE"];
+const HEADINGS: [&str; 6] = [
+    "JOB",
+    "STATE",
+    "SCHEDULE",
+    "NEXT",
+    "LAST SUCCESS",
+    "LAST FAILURE",
+];
 
 /// The columns that always stay in the row.
 const FIXED_COLUMNS: usize = 4;

@@ -16,7 +16,11 @@ pub(crate) struct Queue<'a> {
 impl<'a> Queue<'a> {
     /// The queue of all nodes together.
     pub(crate) fn of(inspection: &'a Inspection) -> Self {
-        Self::behind(inspection.holder().as_ref(), inspection.queue(), inspection.waiting())
+        Self::behind(
+            inspection.holder().as_ref(),
+            inspection.queue(),
+            inspection.waiting(),
+        )
     }
 
     /// The queue of one node.
@@ -26,10 +30,14 @@ impl<'a> Queue<'a> {
 
     /// Leaves out the holder, which may still have a queue entry on nodes outside its quorum.
     fn behind(holder: Option<&Holder>, queue: &'a [QueueEntry], waiting: u64) -> Self {
-        let waits = |entry: &&QueueEntry| holder.is_none_or(|holder| holder.token() != entry.token());
+        let waits =
+            |entry: &&QueueEntry| holder.is_none_or(|holder| holder.token() != entry.token());
         let first: Vec<&QueueEntry> = queue.iter().filter(waits).collect();
         let holders = queue.len() - first.len();
-        Self { first, waiting: waiting.saturating_sub(holders as u64) }
+        Self {
+            first,
+            waiting: waiting.saturating_sub(holders as u64),
+        }
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
@@ -72,7 +80,12 @@ impl fmt::Display for Queue<'_> {
             1 => f.write_str("1 waiter: ")?,
             waiting => write!(f, "{waiting} waiters: ")?,
         }
-        let names: Vec<String> = self.first.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+        let names: Vec<String> = self
+            .first
+            .iter()
+            .take(MAX_NAMED)
+            .map(ToString::to_string)
+            .collect();
         f.write_str(&names.join(", "))?;
         match self.waiting.saturating_sub(names.len() as u64) {
             0 => Ok(()),
@@ -127,13 +140,15 @@ mod tests {
 
     #[test]
     fn positions_are_ordinal_numbers() {
-        let entries =
-            [1, 2, 3, 4, 10, 11, 12, 13, 20, 21, 22, 23, 24, 100].map(|n| Position::Nth(n).to_string());
-        let numbers: Vec<&str> =
-            entries.iter().map(|entry| entry.strip_suffix(" in queue").unwrap()).collect();
+        let entries = [1, 2, 3, 4, 10, 11, 12, 13, 20, 21, 22, 23, 24, 100]
+            .map(|n| Position::Nth(n).to_string());
+        let numbers: Vec<&str> = entries
+            .iter()
+            .map(|entry| entry.strip_suffix(" in queue").unwrap())
+            .collect();
         let expected = [
-            "1st", "2nd", "3rd", "4th", "10th", "11th", "12th", "13th", "20th", "21st", "22nd", "23rd",
-            "24th", "100th",
+            "1st", "2nd", "3rd", "4th", "10th", "11th", "12th", "13th", "20th", "21st", "22nd",
+            "23rd", "24th", "100th",
         ];
         assert_eq!(numbers, expected);
     }
@@ -152,14 +167,22 @@ mod tests {
     #[test]
     fn a_message_names_at_most_ten_waiters() {
         let entries = entries(100);
-        let queue = |number: usize| Queue::behind(None, &entries[..number], number as u64).to_string();
+        let queue =
+            |number: usize| Queue::behind(None, &entries[..number], number as u64).to_string();
         assert_eq!(queue(0), "no waiters");
         assert_eq!(queue(1), "1 waiter: web-1:20");
         assert_eq!(queue(3), "3 waiters: web-1:20, web-2:20, web-3:20");
         assert!(queue(10).ends_with(", web-10:20"), "{}", queue(10));
-        assert!(queue(12).ends_with(", web-10:20 and 2 more"), "{}", queue(12));
+        assert!(
+            queue(12).ends_with(", web-10:20 and 2 more"),
+            "{}",
+            queue(12)
+        );
         let long = Queue::behind(None, &entries, 4711).to_string();
-        assert!(long.starts_with("4711 waiters: ") && long.ends_with(" and 4701 more"), "{long}");
+        assert!(
+            long.starts_with("4711 waiters: ") && long.ends_with(" and 4701 more"),
+            "{long}"
+        );
     }
 
     #[test]
@@ -168,6 +191,9 @@ mod tests {
         let holder = Holder::new(entries[0].token(), TimeLeft::Forever);
         let queue = Queue::behind(Some(&holder), &entries, 3);
         assert_eq!(queue.to_string(), "2 waiters: web-2:20, web-3:20");
-        assert_eq!(queue.position_of(entries[1].token()), Some(Position::Nth(1)));
+        assert_eq!(
+            queue.position_of(entries[1].token()),
+            Some(Position::Nth(1))
+        );
     }
 }

@@ -28,13 +28,20 @@ impl ScheduledRun {
         let names = LockName::new(job).and_then(|job| ScheduledTime::names(&job));
         let mut runs = Vec::new();
         let inspections = join_all(
-            names.into_iter().flatten().map(async |name| (fleet.redsync.inspect(&name).await, name)),
+            names
+                .into_iter()
+                .flatten()
+                .map(async |name| (fleet.redsync.inspect(&name).await, name)),
         );
         for (inspection, name) in inspections.await {
             let nodes = inspection.iter().flat_map(Inspection::nodes);
             for holder in nodes.filter_map(|node| node.answer.as_ref().ok()?.as_ref()) {
                 let time = holder.payload().and_then(ScheduledTime::in_payload);
-                runs.extend(time.map(|time| Self { name: name.clone(), holder: holder.clone(), time }));
+                runs.extend(time.map(|time| Self {
+                    name: name.clone(),
+                    holder: holder.clone(),
+                    time,
+                }));
             }
         }
         runs.sort_by_key(|run| run.time.time);
@@ -45,7 +52,11 @@ impl ScheduledRun {
     pub(crate) fn in_text(&self, next: u64) -> String {
         let [time, next] = [self.time.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
-            Some(left) => format!("is {}, in {}", utc(next), in_words(Duration::from_millis(left))),
+            Some(left) => format!(
+                "is {}, in {}",
+                utc(next),
+                in_words(Duration::from_millis(left))
+            ),
             None => format!("was {}, and has no run on record", utc(next)),
         };
         format!(
@@ -60,16 +71,23 @@ impl ScheduledRun {
     }
 }
 
-/// Returns a line about the last run of the job `name`, for each period that it is used with. Each line
-/// begins with a line break.
+/// Returns a line about the last run of the job `name`, for each period that it is used with. Each
+/// line begins with a line break.
 ///
-/// The period is only in the records' names, so this scans the keys. It returns nothing if the scan fails or
-/// times out.
+/// The period is only in the records' names, so this scans the keys. It returns nothing if the scan
+/// fails or times out.
 pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
-    let escaped = |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\').then_some('\\').into_iter().chain([c]);
-    let Ok(search) =
-        Search::matching(format!("{}{}*", name.chars().flat_map(escaped).collect::<String>(), Period::INFIX))
-    else {
+    let escaped = |c: char| {
+        matches!(c, '*' | '?' | '[' | ']' | '\\')
+            .then_some('\\')
+            .into_iter()
+            .chain([c])
+    };
+    let Ok(search) = Search::matching(format!(
+        "{}{}*",
+        name.chars().flat_map(escaped).collect::<String>(),
+        Period::INFIX
+    )) else {
         return String::new();
     };
     let Ok(Ok(listing)) = timeout(LONGEST_SCAN, fleet.redsync.list(&search)).await else {
@@ -83,9 +101,12 @@ pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
         .collect();
     records.sort_by_key(|record| left_of(record.holder));
     // Sorted by time left, so the latest record of each period wins.
-    let latest: BTreeMap<Duration, RunRecord<'_>> =
-        records.into_iter().filter_map(|record| Some((record.period?.length(), record))).collect();
-    let line = |record: &RunRecord<'_>| format!("\n  the job last {}{}", record.run(), record.next_run());
+    let latest: BTreeMap<Duration, RunRecord<'_>> = records
+        .into_iter()
+        .filter_map(|record| Some((record.period?.length(), record)))
+        .collect();
+    let line =
+        |record: &RunRecord<'_>| format!("\n  the job last {}{}", record.run(), record.next_run());
     latest.values().map(line).collect()
 }
 
@@ -110,7 +131,14 @@ impl<'a> RunRecord<'a> {
         let holder = lock.holders.iter().max_by_key(|holder| left_of(holder))?;
         let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
         let is_note = is_job_note(&lock.name);
-        (!is_lock).then_some(Self { name: lock.name.as_str(), job, period, is_of_run, is_note, holder })
+        (!is_lock).then_some(Self {
+            name: lock.name.as_str(),
+            job,
+            period,
+            is_of_run,
+            is_note,
+            holder,
+        })
     }
 
     /// A line of `ls`.
@@ -127,13 +155,23 @@ impl<'a> RunRecord<'a> {
 
     /// `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
     fn run(&self) -> String {
-        let when = self.holder.since().map(|since| format!(" {}", ago(since, now_in_millis())));
-        format!("ran on {}{}", holder::who(self.holder), when.unwrap_or_default())
+        let when = self
+            .holder
+            .since()
+            .map(|since| format!(" {}", ago(since, now_in_millis())));
+        format!(
+            "ran on {}{}",
+            holder::who(self.holder),
+            when.unwrap_or_default()
+        )
     }
 
     /// `; it is due again in 5 min`, or nothing if the record does not show that.
     fn next_run(&self) -> String {
-        match self.period.and_then(|period| Some(period.wait(period.began(left_of(self.holder))?, true))) {
+        match self
+            .period
+            .and_then(|period| Some(period.wait(period.began(left_of(self.holder))?, true)))
+        {
             None => String::new(),
             Some(Duration::ZERO) => "; it is due again".to_owned(),
             Some(wait) => format!("; it is due again in {}", in_words(wait)),
@@ -142,7 +180,11 @@ impl<'a> RunRecord<'a> {
 }
 
 fn left_of(holder: &Holder) -> Duration {
-    if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO }
+    if let TimeLeft::For(left) = holder.time_left() {
+        left
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// The time-out of the scan for records.

@@ -27,14 +27,18 @@ impl Slots {
         self.inspection.taken() as usize == self.inspection.slots().len()
     }
 
-    /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the semaphore's own
-    /// name, which the first waiter holds.
+    /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the
+    /// semaphore's own name, which the first waiter holds.
     pub(crate) fn in_text(&self, name: &str, entry_lock: &Inspection) -> String {
         let taken = self.inspection.taken();
         let all = self.inspection.slots().len();
         let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
         if let Some(first) = entry_lock.holder() {
-            let does = if self.are_all_taken() { "waits for one" } else { HOLDS_THE_NAME };
+            let does = if self.are_all_taken() {
+                "waits for one"
+            } else {
+                HOLDS_THE_NAME
+            };
             text.push_str(&format!("; {first} {does}"));
         }
         let behind = Queue::of(entry_lock);
@@ -55,22 +59,31 @@ impl Slots {
             holder::add_to(&mut object, lock.holder().as_ref());
             object
         };
-        self.inspection.slots().iter().enumerate().map(slot).collect()
+        self.inspection
+            .slots()
+            .iter()
+            .enumerate()
+            .map(slot)
+            .collect()
     }
 }
 
-/// Returns the holder of the lock `name` if a slot is free. It probably runs without `--slots`, because a
-/// waiter of the semaphore would have taken that slot.
+/// Returns the holder of the lock `name` if a slot is free. It probably runs without `--slots`,
+/// because a waiter of the semaphore would have taken that slot.
 pub(crate) async fn plain_holder(fleet: &Fleet, name: &str) -> Option<Holder> {
     let holder = fleet.redsync.inspect(name).await.ok()?.holder()?;
     (!Slots::of(fleet, name).await?.are_all_taken()).then_some(holder)
 }
 
-/// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name` belongs to
-/// a waiter.
+/// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name`
+/// belongs to a waiter.
 pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Failure> {
-    let Ok(name) = LockName::new(name) else { return Ok(()) };
-    let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else { return Ok(()) };
+    let Ok(name) = LockName::new(name) else {
+        return Ok(());
+    };
+    let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else {
+        return Ok(());
+    };
     Err(Failure::usage(format!(
         "{name:?} is a semaphore with {number} slots; name the lock of one: {} and so on \
          (`redsync status` shows who has which)",

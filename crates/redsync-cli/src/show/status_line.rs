@@ -44,7 +44,8 @@ impl Drop for StatusLine {
     }
 }
 
-/// As much of `line` as certainly fits the terminal. Any character beyond ASCII may take two columns.
+/// As much of `line` as certainly fits the terminal. Any character beyond ASCII may take two
+/// columns.
 fn fitted(line: &str) -> String {
     let columns = tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col);
     let mut left = i32::from(if columns == 0 { 80 } else { columns });

@@ -29,7 +29,11 @@ pub(crate) fn elapsed(since: u64, now: u64) -> String {
 /// `in 16 h 59 min`, or `31 h ago`. Both times count from 1970.
 pub(crate) fn relative(time: Duration, now: Duration) -> String {
     let distance = roughly(time.abs_diff(now));
-    if time > now { format!("in {distance}") } else { format!("{distance} ago") }
+    if time > now {
+        format!("in {distance}")
+    } else {
+        format!("{distance} ago")
+    }
 }
 
 /// A duration for a narrow column: `12 s`, `7 min`, `2 h 30 min`, `31 h` or `29 days`.
@@ -80,9 +84,15 @@ mod tests {
     #[test]
     fn ago_shows_the_elapsed_time_and_reports_a_fast_clock() {
         let now = 1_785_312_345_678;
-        assert_eq!(ago(now - 182_000, now), "3 min 2 s ago (2026-07-29T08:02:43Z)");
+        assert_eq!(
+            ago(now - 182_000, now),
+            "3 min 2 s ago (2026-07-29T08:02:43Z)"
+        );
         assert_eq!(ago(now + 900, now), "0 s ago (2026-07-29T08:05:46Z)");
         let ahead = ago(now + 60_000, now);
-        assert_eq!(ahead, "at 2026-07-29T08:06:45Z by its clock, which is ahead of this one");
+        assert_eq!(
+            ahead,
+            "at 2026-07-29T08:06:45Z by its clock, which is ahead of this one"
+        );
     }
 }

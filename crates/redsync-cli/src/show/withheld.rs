@@ -31,12 +31,19 @@ pub(crate) enum Vote {
 impl<'a> Withheld<'a> {
     /// The votes that the restart guard withholds from a lock with this expiry.
     pub(crate) const fn of(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
-        Self { inspection, expiry, token: None }
+        Self {
+            inspection,
+            expiry,
+            token: None,
+        }
     }
 
     /// The same for the waiter with `token`.
     pub(crate) const fn seen_by(self, token: &'a str) -> Self {
-        Self { token: Some(token), ..self }
+        Self {
+            token: Some(token),
+            ..self
+        }
     }
 
     /// Returns why a node's vote does not count. `None` if it counts.
@@ -49,8 +56,8 @@ impl<'a> Withheld<'a> {
         }
     }
 
-    /// True if only the withheld votes keep clients from the lock: a majority is free with them, but not
-    /// without them.
+    /// True if only the withheld votes keep clients from the lock: a majority is free with them,
+    /// but not without them.
     pub(crate) fn blocks_quorum(&self) -> bool {
         let nodes = self.inspection.nodes();
         let majority = Quorum::majority_of(nodes.len());
@@ -60,7 +67,8 @@ impl<'a> Withheld<'a> {
             Ok(Some(holder)) => self.token == Some(holder.token()),
             Err(_) => false,
         });
-        let (withheld, counted): (Vec<_>, Vec<_>) = free.partition(|report| self.vote(report).is_some());
+        let (withheld, counted): (Vec<_>, Vec<_>) =
+            free.partition(|report| self.vote(report).is_some());
         counted.len() < majority && counted.len() + withheld.len() >= majority
     }
 
@@ -70,8 +78,8 @@ impl<'a> Withheld<'a> {
     }
 }
 
-/// `restarted nodes do not vote for another 7 s: NODE, NODE; for another 3 s: NODE`. Empty if all votes
-/// count.
+/// `restarted nodes do not vote for another 7 s: NODE, NODE; for another 3 s:
+/// NODE`. Empty if all votes count.
 ///
 /// The time comes first, because a terminal may cut off the rest.
 impl fmt::Display for Withheld<'_> {
@@ -82,7 +90,11 @@ impl fmt::Display for Withheld<'_> {
             match vote {
                 // Rounds to seconds, so that nodes that started together form one group.
                 Vote::For(time) => {
-                    let seconds = time.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);
+                    let seconds = time
+                        .as_millis()
+                        .div_ceil(1000)
+                        .try_into()
+                        .unwrap_or(u64::MAX);
                     by_seconds.entry(Reverse(seconds)).or_default().push(node);
                 }
                 Vote::UnknownUptime => silent.push(node),

@@ -1,9 +1,9 @@
 //! The nodes that a command inherits from the `run` that it works under.
 //!
-//! `run --node URL` sets REDSYNC_NODES for its command, and `run --machine` sets REDSYNC_MACHINE, unless the
-//! user has set one of them. REDSYNC_INHERITED records which variable redsync set, so that the user's own
-//! choice can override it. It also carries `--restart-guard` and `--max-expiry`, which apply only to these
-//! nodes.
+//! `run --node URL` sets REDSYNC_NODES for its command, and `run --machine` sets REDSYNC_MACHINE,
+//! unless the user has set one of them. REDSYNC_INHERITED records which variable redsync set, so
+//! that the user's own choice can override it. It also carries `--restart-guard` and
+//! `--max-expiry`, which apply only to these nodes.
 
 use std::env;
 use std::time::Duration;
@@ -34,11 +34,14 @@ impl Inherited {
     pub(crate) fn from_environment() -> Option<Self> {
         let text: Value = serde_json::from_str(&env::var(VARIABLE).ok()?).ok()?;
         let is_same = |variable: &&str| {
-            env::var(variable).is_ok_and(|value| text[*variable].as_str() == Some(&fingerprint(&value)))
+            env::var(variable)
+                .is_ok_and(|value| text[*variable].as_str() == Some(&fingerprint(&value)))
         };
         Some(Self {
             variable: [NODES, MACHINE].into_iter().find(is_same)?,
-            restart_guard: text["restart_guard"].as_str().and_then(|text| Switch::from_str(text, false).ok()),
+            restart_guard: text["restart_guard"]
+                .as_str()
+                .and_then(|text| Switch::from_str(text, false).ok()),
             max_expiry: text["max_expiry_ms"].as_u64().map(Duration::from_millis),
         })
     }
@@ -46,7 +49,8 @@ impl Inherited {
     /// What a command with these arguments inherits. `None` if it names its own nodes.
     pub(crate) fn by(given: &Global) -> Option<Self> {
         let names_own = !given.nodes.is_empty() || given.machine;
-        Self::from_environment().filter(|inherited| !names_own && !is_set_beside(inherited.variable))
+        Self::from_environment()
+            .filter(|inherited| !names_own && !is_set_beside(inherited.variable))
     }
 }
 
@@ -64,7 +68,10 @@ pub(crate) fn is_set(variable: &str) -> bool {
 
 /// A hash that identifies a variable's value without revealing its secrets.
 pub(crate) fn fingerprint(value: &str) -> String {
-    let addresses: Vec<String> =
-        node_list::split(value).unwrap_or_default().into_iter().map(redacted).collect();
+    let addresses: Vec<String> = node_list::split(value)
+        .unwrap_or_default()
+        .into_iter()
+        .map(redacted)
+        .collect();
     Origin::of(&addresses).to_string()
 }

@@ -1,8 +1,8 @@
-//! Remembers in which store and with which prefix this user last took each lock, to notice a command that has
-//! lost its REDSYNC_NODES or REDSYNC_PREFIX.
+//! Remembers in which store and with which prefix this user last took each lock, to notice a
+//! command that has lost its REDSYNC_NODES or REDSYNC_PREFIX.
 //!
-//! A file beside the user's store is a small hash table from lock names to origins. It contains no name and
-//! no address.
+//! A file beside the user's store is a small hash table from lock names to origins. It contains no
+//! name and no address.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -13,8 +13,8 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::nodes::Fleet;
 use crate::store::origin::hash;
 
-/// Records that this user takes the locks `names` here. If the user did not name the nodes, or no prefix,
-/// warns of each lock that was last taken elsewhere.
+/// Records that this user takes the locks `names` here. If the user did not name the nodes, or no
+/// prefix, warns of each lock that was last taken elsewhere.
 pub(crate) fn remember(
     names: &[&str],
     fleet: &Fleet,
@@ -22,26 +22,42 @@ pub(crate) fn remember(
     is_prefix_named: bool,
     report: &Report,
 ) {
-    let created = || Some(LocalStore::of_this_user(&Report::new(false, true)).ok()?.directory().to_owned());
-    let directory = LocalStore::directory_of_this_user().or_else(|| fleet.store().is_none().then(created)?);
+    let created = || {
+        Some(
+            LocalStore::of_this_user(&Report::new(false, true))
+                .ok()?
+                .directory()
+                .to_owned(),
+        )
+    };
+    let directory =
+        LocalStore::directory_of_this_user().or_else(|| fleet.store().is_none().then(created)?);
     let Some(directory) = directory else { return };
     for name in names {
         // `backup-2026-12-24` and `backup-2026-12-25` count as one name.
         let job = name.replace(|c: char| c.is_ascii_digit(), "");
         if has_moved(&job, fleet.origin().as_number(), are_named, &directory) {
             let why = match fleet.store() {
-                Some(LocalStore { scope: Scope::User, .. }) => "is REDSYNC_NODES missing?",
+                Some(LocalStore {
+                    scope: Scope::User, ..
+                }) => "is REDSYNC_NODES missing?",
                 _ => {
                     "the `run` around it uses these nodes; to lock on this machine, unset REDSYNC_NODES and REDSYNC_MACHINE"
                 }
             };
             let location = fleet.location();
-            let message =
-                format!("lock {name:?} is now in {location}, but this user took it elsewhere last: {why}");
+            let message = format!(
+                "lock {name:?} is now in {location}, but this user took it elsewhere last: {why}"
+            );
             report.warning("moved", &message);
         }
         let has_prefix = (!fleet.prefix.is_empty()).into();
-        if has_moved(&format!("{job} {}", fleet.origin()), has_prefix, is_prefix_named, &directory) {
+        if has_moved(
+            &format!("{job} {}", fleet.origin()),
+            has_prefix,
+            is_prefix_named,
+            &directory,
+        ) {
             let message = format!(
                 "lock {name:?} has no prefix now, but had one when this user took it last: is REDSYNC_PREFIX missing? \
                  The file of nodes can hold it"
@@ -51,16 +67,27 @@ pub(crate) fn remember(
     }
 }
 
-/// Records the `place` of `name`. Returns true if it has changed and the user did not name it. That happens
-/// only once for each name, because two scripts may use it in two places every minute.
+/// Records the `place` of `name`. Returns true if it has changed and the user did not name it. That
+/// happens only once for each name, because two scripts may use it in two places every minute.
 fn has_moved(name: &str, place: u16, is_named: bool, directory: &Path) -> bool {
     let hash = hash(name);
     let offset = u64::from(hash % ENTRIES) * 4;
     let path = directory.join("last-stores");
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path);
     // Without the file, the user only misses a warning.
     let Ok(file) = file else { return false };
-    let entry = |place: u16| [(hash >> 16) as u16, place].map(u16::to_le_bytes).as_flattened().to_owned();
+    let entry = |place: u16| {
+        [(hash >> 16) as u16, place]
+            .map(u16::to_le_bytes)
+            .as_flattened()
+            .to_owned()
+    };
     let (present, reported) = (entry(place), entry(REPORTED));
     let mut former = [0; 4];
     let is_known = file.read_exact_at(&mut former, offset).is_ok() && former[..2] == present[..2];

@@ -1,5 +1,5 @@
-//! The SQLite store that redsync uses without nodes: one for each user, or one for all users. This module
-//! finds its directory, creates it, and checks who owns it.
+//! The SQLite store that redsync uses without nodes: one for each user, or one for all users. This
+//! module finds its directory, creates it, and checks who owns it.
 
 use std::env;
 use std::fmt;
@@ -51,20 +51,34 @@ impl LocalStore {
     pub(crate) fn of_this_user(report: &Report) -> Result<Self, Failure> {
         let me = Uid::effective();
         let directory = state_home(me, report)?.join("redsync");
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory);
         created.map_err(|error| {
-            let within =
-                directory.ancestors().find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
+            let within = directory
+                .ancestors()
+                .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
             let owner = match within.filter(|(_, found)| found.uid() != me.as_raw()) {
                 Some((path, found)) => {
-                    format!(" ({} belongs to user {})", path.display(), user_name(Uid::from_raw(found.uid())))
+                    format!(
+                        " ({} belongs to user {})",
+                        path.display(),
+                        user_name(Uid::from_raw(found.uid()))
+                    )
                 }
                 None => String::new(),
             };
-            cannot_use(format!("cannot create {}: {error}{owner}{INSTEAD}", directory.display()))
+            cannot_use(format!(
+                "cannot create {}: {error}{owner}{INSTEAD}",
+                directory.display()
+            ))
         })?;
         restrict_access(&directory, me)?;
-        Ok(Self { path: directory.join("locks.db"), scope: Scope::User })
+        Ok(Self {
+            path: directory.join("locks.db"),
+            scope: Scope::User,
+        })
     }
 
     /// The directory of this user's store, if it exists.
@@ -76,7 +90,13 @@ impl LocalStore {
     /// The store of all users of this machine, and its node.
     pub(crate) fn of_this_machine() -> (Self, SqliteNode) {
         let node = SqliteNode::for_all_users();
-        (Self { path: node.path().to_owned(), scope: Scope::Machine }, node)
+        (
+            Self {
+                path: node.path().to_owned(),
+                scope: Scope::Machine,
+            },
+            node,
+        )
     }
 
     /// The directory that contains the store.
@@ -87,16 +107,23 @@ impl LocalStore {
     /// Returns a warning if the store is on a network file system.
     pub(crate) fn risk_of_disk(&self) -> Option<String> {
         let system = network_file_system(self.directory())?;
-        Some(format!("the local store {}; {ON_A_LOCAL_DISK}", on_a_network(&system)))
+        Some(format!(
+            "the local store {}; {ON_A_LOCAL_DISK}",
+            on_a_network(&system)
+        ))
     }
 
-    /// True at the first use. A stamp file beside the user's store records this. For the store of all users,
-    /// its creator prints the note.
+    /// True at the first use. A stamp file beside the user's store records this. For the store of
+    /// all users, its creator prints the note.
     pub(crate) fn is_first_use(&self) -> bool {
         match self.scope {
             Scope::User => {
                 let stamp = self.path.with_extension("db.noted");
-                let stamped = OpenOptions::new().write(true).create_new(true).mode(0o600).open(stamp);
+                let stamped = OpenOptions::new()
+                    .write(true)
+                    .create_new(true)
+                    .mode(0o600)
+                    .open(stamp);
                 // If redsync cannot create the stamp, it prints the note each time.
                 !stamped.is_err_and(|error| error.kind() == ErrorKind::AlreadyExists)
             }
@@ -109,7 +136,10 @@ impl LocalStore {
         let path = self.path.display();
         match self.scope {
             Scope::User => {
-                format!("the store of user {} on this machine ({path})", user_name(Uid::effective()))
+                format!(
+                    "the store of user {} on this machine ({path})",
+                    user_name(Uid::effective())
+                )
             }
             Scope::Machine => format!("the store of all users of this machine ({path})"),
         }
@@ -130,7 +160,11 @@ impl fmt::Display for LocalStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match self.scope {
-            Scope::User => write!(f, "store of user {} only: {path}", user_name(Uid::effective())),
+            Scope::User => write!(
+                f,
+                "store of user {} only: {path}",
+                user_name(Uid::effective())
+            ),
             Scope::Machine => write!(f, "store of all users of this machine: {path}"),
         }
     }
@@ -141,22 +175,28 @@ pub(crate) fn on_a_network(system: &str) -> String {
     format!("is on a network file system ({system}), where two machines can hold one lock")
 }
 
-pub(crate) const ON_A_LOCAL_DISK: &str =
-    "set XDG_STATE_HOME to a directory on a local disk, or use --node or REDSYNC_NODES for several machines";
+pub(crate) const ON_A_LOCAL_DISK: &str = "set XDG_STATE_HOME to a directory on a local disk, or use --node or REDSYNC_NODES for several machines";
 
-const INSTEAD: &str = "; set XDG_STATE_HOME to a directory that this user owns, or use --machine or --node";
+const INSTEAD: &str =
+    "; set XDG_STATE_HOME to a directory that this user owns, or use --machine or --node";
 
 fn cannot_use(message: String) -> Failure {
     Failure::new(Exit::NoStore, "store", message)
 }
 
-/// XDG Base Directory Specification: "All paths set in these environment variables must be absolute. If an
-/// implementation encounters a relative path […] it should consider the path invalid and ignore it."
+/// XDG Base Directory Specification: "All paths set in these environment variables must be
+/// absolute. If an implementation encounters a relative path […] it should consider the path
+/// invalid and ignore it."
 ///
-/// redsync creates nothing in another user's home, as under a `sudo` that keeps HOME. Directories of root
-/// there would lock out the user's own programs. redsync then uses the home from the user database.
+/// redsync creates nothing in another user's home, as under a `sudo` that keeps HOME. Directories
+/// of root there would lock out the user's own programs. redsync then uses the home from the user
+/// database.
 fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
-    let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path: &PathBuf| path.is_absolute());
+    let absolute = |name| {
+        env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path: &PathBuf| path.is_absolute())
+    };
     let (variable, candidate) = match (absolute("XDG_STATE_HOME"), absolute("HOME")) {
         (Some(state), _) => ("XDG_STATE_HOME", StateHome { home: None, state }),
         (None, Some(home)) => ("HOME", StateHome::below(home)),
@@ -166,8 +206,13 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
             )));
         }
     };
-    let Err(reason) = candidate.suits(me) else { return Ok(candidate.state) };
-    let own = User::from_uid(me).ok().flatten().map(|user| StateHome::below(user.dir));
+    let Err(reason) = candidate.suits(me) else {
+        return Ok(candidate.state);
+    };
+    let own = User::from_uid(me)
+        .ok()
+        .flatten()
+        .map(|user| StateHome::below(user.dir));
     match own.filter(|own| own.state != candidate.state && own.suits(me).is_ok()) {
         Some(own) => {
             let state = own.state.display();
@@ -177,7 +222,9 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
             );
             Ok(own.state)
         }
-        None => Err(cannot_use(format!("{variable} cannot be used: {reason}{INSTEAD}"))),
+        None => Err(cannot_use(format!(
+            "{variable} cannot be used: {reason}{INSTEAD}"
+        ))),
     }
 }
 
@@ -189,7 +236,10 @@ struct StateHome {
 
 impl StateHome {
     fn below(home: PathBuf) -> Self {
-        Self { state: home.join(".local/state"), home: Some(home) }
+        Self {
+            state: home.join(".local/state"),
+            home: Some(home),
+        }
     }
 
     /// Fails if `me` should not create anything there.
@@ -197,13 +247,19 @@ impl StateHome {
         if let Some(home) = self.home.as_ref().filter(|home| !home.is_dir()) {
             return Err(format!("there is no directory {}", home.display()));
         }
-        let existing =
-            self.state.ancestors().find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
-        for (path, found) in
-            self.home.iter().filter_map(|home| Some((&**home, fs::metadata(home).ok()?))).chain(existing)
+        let existing = self
+            .state
+            .ancestors()
+            .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
+        for (path, found) in self
+            .home
+            .iter()
+            .filter_map(|home| Some((&**home, fs::metadata(home).ok()?)))
+            .chain(existing)
         {
             let owner = Uid::from_raw(found.uid());
-            // Accepts directories of root, because a container's user may have a home that root created.
+            // Accepts directories of root, because a container's user may have a home that root
+            // created.
             if owner != me && !owner.is_root() {
                 return Err(format!(
                     "{} belongs to user {}, but redsync runs as user {}",
@@ -217,11 +273,12 @@ impl StateHome {
     }
 }
 
-/// Fails for a directory of another user. Removes other users' write permission from this user's directory.
+/// Fails for a directory of another user. Removes other users' write permission from this user's
+/// directory.
 fn restrict_access(directory: &Path, me: Uid) -> Result<(), Failure> {
     let shown = directory.display();
-    let found =
-        fs::metadata(directory).map_err(|error| cannot_use(format!("cannot use {shown}: {error}")))?;
+    let found = fs::metadata(directory)
+        .map_err(|error| cannot_use(format!("cannot use {shown}: {error}")))?;
     let owner = Uid::from_raw(found.uid());
     if owner != me {
         let (owner, me) = (user_name(owner), user_name(me));
@@ -233,11 +290,16 @@ fn restrict_access(directory: &Path, me: Uid) -> Result<(), Failure> {
         return Ok(());
     }
     fs::set_permissions(directory, Permissions::from_mode(0o700)).map_err(|error| {
-        cannot_use(format!("other users can write to {shown}, and redsync cannot change that: {error}"))
+        cannot_use(format!(
+            "other users can write to {shown}, and redsync cannot change that: {error}"
+        ))
     })
 }
 
 /// The user's name, or the number of a user without a name.
 fn user_name(user: Uid) -> String {
-    User::from_uid(user).ok().flatten().map_or_else(|| user.to_string(), |found| found.name)
+    User::from_uid(user)
+        .ok()
+        .flatten()
+        .map_or_else(|| user.to_string(), |found| found.name)
 }

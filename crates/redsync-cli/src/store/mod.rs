@@ -1,5 +1,5 @@
-//! Decides where the locks are kept: on the nodes that the user names, or in a file on this machine. `nodes`
-//! makes the choice.
+//! Decides where the locks are kept: on the nodes that the user names, or in a file on this
+//! machine. `nodes` makes the choice.
 
 pub(crate) mod inherited;
 pub(crate) mod last_store;

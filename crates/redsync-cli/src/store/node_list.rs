@@ -1,5 +1,5 @@
-//! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a byte order
-//! mark, or the variable's name in front.
+//! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a
+//! byte order mark, or the variable's name in front.
 
 /// The environment variable that names the nodes.
 pub(crate) const NODES: &str = "REDSYNC_NODES";
@@ -9,15 +9,18 @@ pub(crate) const MACHINE: &str = "REDSYNC_MACHINE";
 
 /// Returns the addresses in `text`. The error says what is wrong, and quotes nothing.
 ///
-/// Commas, semicolons, blanks and newlines separate them, but only before a URL with a scheme: one URL may
-/// list several hosts, and a connection string its options.
+/// Commas, semicolons, blanks and newlines separate them, but only before a URL with a scheme: one
+/// URL may list several hosts, and a connection string its options.
 pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str> {
     let mut addresses = Vec::new();
     // The quotes that have begun, and not ended.
     let mut open: Vec<char> = Vec::new();
     loop {
         text = text.trim_start_matches(is_separator);
-        if let Some(rest) = open.last().and_then(|quote| closed(quote, text, str::strip_prefix)) {
+        if let Some(rest) = open
+            .last()
+            .and_then(|quote| closed(quote, text, str::strip_prefix))
+        {
             open.pop();
             text = rest;
         } else if let Some(quote) = text.chars().next().filter(|c| is_quote(*c)) {
@@ -43,7 +46,11 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             // The last closing quote belongs to the first opening one.
             for first in 0..open.len() {
                 let strip = |address: &'a str, quote| {
-                    closed(quote, address.trim_end_matches(is_separator), str::strip_suffix)
+                    closed(
+                        quote,
+                        address.trim_end_matches(is_separator),
+                        str::strip_suffix,
+                    )
                 };
                 if let Some(inner) = open[first..].iter().try_fold(address, strip) {
                     address = inner.trim_end_matches(is_separator);
@@ -60,7 +67,9 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
 /// Returns the address in `text`, the value of `--node`.
 pub(crate) fn one(text: &str) -> Result<&str, &'static str> {
     let url = text.trim();
-    let is_file = url.get(.."sqlite:".len()).is_some_and(|start| start.eq_ignore_ascii_case("sqlite:"));
+    let is_file = url
+        .get(.."sqlite:".len())
+        .is_some_and(|start| start.eq_ignore_ascii_case("sqlite:"));
     match split(url)?.as_slice() {
         // The name of a file may end in a comma, and so may a password in the parameters.
         _ if is_file => Ok(url),
@@ -89,7 +98,8 @@ fn end_of_address(text: &str) -> usize {
         let next = text[gap_start..].trim_start_matches(|c| is_separator(c) || is_quote(c));
         word_start = text.len() - next.len();
 
-        let begins_comment = next.starts_with('#') && text[gap_start..word_start].contains(LINE_ENDS);
+        let begins_comment =
+            next.starts_with('#') && text[gap_start..word_start].contains(LINE_ENDS);
         // After the options of a connection string, the next one begins with a host.
         let word = next.split(is_separator).next().unwrap_or_default();
         let begins_host = !is_url && has_options && !word.is_empty() && !word.contains('=');
@@ -99,7 +109,10 @@ fn end_of_address(text: &str) -> usize {
 
         // A password before its `@` may have a `#` too.
         if may_have_remark && next.starts_with("# ") && word_start >= login_end {
-            match next.find(['@', '\n']).filter(|at| next[*at..].starts_with('@')) {
+            match next
+                .find(['@', '\n'])
+                .filter(|at| next[*at..].starts_with('@'))
+            {
                 Some(at) => login_end = word_start + at,
                 None => return gap_start,
             }
@@ -112,7 +125,9 @@ fn end_of_address(text: &str) -> usize {
 /// True for the URL of a file or of a store in memory.
 fn is_local(url: &str) -> bool {
     let scheme = url.split(':').next().unwrap_or_default();
-    ["sqlite", "memory"].iter().any(|local| scheme.eq_ignore_ascii_case(local))
+    ["sqlite", "memory"]
+        .iter()
+        .any(|local| scheme.eq_ignore_ascii_case(local))
 }
 
 /// Returns what follows `export REDSYNC_NODES=`, with or without `export`.
@@ -176,10 +191,27 @@ mod tests {
             "redis://a;redis://b:1/2;sqlite:///c",
             " ,; redis://a , redis://b:1/2;\n\t sqlite:///c ;,",
         ] {
-            assert_eq!(split(text).unwrap(), ["redis://a", "redis://b:1/2", "sqlite:///c"], "{text:?}");
+            assert_eq!(
+                split(text).unwrap(),
+                ["redis://a", "redis://b:1/2", "sqlite:///c"],
+                "{text:?}"
+            );
         }
-        assert_eq!(split("memory:,memory:x rediss://c").unwrap(), ["memory:", "memory:x", "rediss://c"]);
-        for text in ["", " ", ",", ";", "\n", " , ;\n,", "\"\"", "'',''", "REDSYNC_NODES="] {
+        assert_eq!(
+            split("memory:,memory:x rediss://c").unwrap(),
+            ["memory:", "memory:x", "rediss://c"]
+        );
+        for text in [
+            "",
+            " ",
+            ",",
+            ";",
+            "\n",
+            " , ;\n,",
+            "\"\"",
+            "'',''",
+            "REDSYNC_NODES=",
+        ] {
             assert_eq!(split(text).unwrap(), [""; 0], "{text:?}");
         }
     }
@@ -226,8 +258,16 @@ mod tests {
 
     #[test]
     fn a_comment_may_follow_a_fragment_and_any_scheme_of_a_server() {
-        let urls = ["rediss://a/#insecure", "redis-sentinel://a,b#main", "unix:///run/redis.sock", "tcp://c"];
-        assert_eq!(split(&urls.map(|url| format!("{url} # note\n")).concat()).unwrap(), urls);
+        let urls = [
+            "rediss://a/#insecure",
+            "redis-sentinel://a,b#main",
+            "unix:///run/redis.sock",
+            "tcp://c",
+        ];
+        assert_eq!(
+            split(&urls.map(|url| format!("{url} # note\n")).concat()).unwrap(),
+            urls
+        );
     }
 
     #[test]
@@ -243,16 +283,27 @@ mod tests {
     fn a_long_text_is_split_in_linear_time() {
         for filler in [" ", " '", " a", ",# "] {
             let url = format!("redis://:{}p@host", filler.repeat(500_000));
-            assert_eq!(split(&url).map(|addresses| addresses.len()), Ok(1), "{filler:?}");
+            assert_eq!(
+                split(&url).map(|addresses| addresses.len()),
+                Ok(1),
+                "{filler:?}"
+            );
         }
     }
 
     #[test]
     fn an_argument_may_end_in_a_separator() {
-        for url in ["sqlite:///srv/locks,", "redis+unix:///run/redis.sock?password=a,"] {
+        for url in [
+            "sqlite:///srv/locks,",
+            "redis+unix:///run/redis.sock?password=a,",
+        ] {
             assert_eq!(one(url), Ok(url));
         }
-        for text in ["redis://a:1/2,\n", "'redis://a:1/2'", "\u{feff}REDSYNC_NODES=redis://a:1/2"] {
+        for text in [
+            "redis://a:1/2,\n",
+            "'redis://a:1/2'",
+            "\u{feff}REDSYNC_NODES=redis://a:1/2",
+        ] {
             assert_eq!(one(text), Ok("redis://a:1/2"));
         }
         assert!(one("redis://a,redis://b").is_err() && one("").is_err());

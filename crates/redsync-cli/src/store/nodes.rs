@@ -1,5 +1,6 @@
 //! Chooses the nodes and opens them as a [`Fleet`]. They come from the command line, else from the
-//! environment, else from the file of nodes. Without any of these, redsync uses a store on this machine.
+//! environment, else from the file of nodes. Without any of these, redsync uses a store on this
+//! machine.
 
 use std::env;
 use std::fmt;
@@ -62,8 +63,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Adds the file's path and the line to a failure about an address, because the user may not know of the
-    /// file.
+    /// Adds the file's path and the line to a failure about an address, because the user may not
+    /// know of the file.
     pub(crate) fn locate(&self, failure: Failure) -> Failure {
         match self {
             Self::File(file) => {
@@ -108,15 +109,23 @@ pub(crate) async fn open(
     if let Some(name) = among_machines {
         let lacks_nodes = matches!(nodes, Nodes::User).then(|| Scope::User.note());
         // `backup-2026-12-24` and `backup-2026-12-25` are one job, but `db1` and `db2` are two.
-        let has_year = name.split(|c: char| !c.is_ascii_digit()).any(|number| number.len() >= 4);
+        let has_year = name
+            .split(|c: char| !c.is_ascii_digit())
+            .any(|number| number.len() >= 4);
         let job = name.replace(|c: char| has_year && c.is_ascii_digit(), "");
         risks::report("local_only", &job, lacks_nodes.as_slice(), report);
     }
     let (store, node) = match nodes {
         Nodes::Urls(urls, source) => {
-            let fleet =
-                open_urls(urls, &source, builder, report).await.map_err(|failure| source.locate(failure))?;
-            return Ok(Fleet { source: Some(source), max_expiry, prefix, ..fleet });
+            let fleet = open_urls(urls, &source, builder, report)
+                .await
+                .map_err(|failure| source.locate(failure))?;
+            return Ok(Fleet {
+                source: Some(source),
+                max_expiry,
+                prefix,
+                ..fleet
+            });
         }
         Nodes::Machine => LocalStore::of_this_machine(),
         Nodes::User => {
@@ -125,19 +134,31 @@ pub(crate) async fn open(
             (store, node)
         }
     };
-    report_scope(&store, among_machines.is_some() && store.scope == Scope::User, report);
-    Ok(Fleet { prefix, ..open_store(store, node, builder)? })
+    report_scope(
+        &store,
+        among_machines.is_some() && store.scope == Scope::User,
+        report,
+    );
+    Ok(Fleet {
+        prefix,
+        ..open_store(store, node, builder)?
+    })
 }
 
-/// Notes which processes the store's locks exclude, unless that `is_reported` already: at the first use, or
-/// always with `--verbose`. Warns about a network file system.
+/// Notes which processes the store's locks exclude, unless that `is_reported` already: at the first
+/// use, or always with `--verbose`. Warns about a network file system.
 fn report_scope(store: &LocalStore, is_reported: bool, report: &Report) {
     let is_due = report.verbose || !report.quiet && store.is_first_use();
     if is_due && !is_reported {
         report.note("local_only", &store.scope.note());
     }
     if is_due || is_reported || report.quiet {
-        risks::report("network_disk", &store.path.to_string_lossy(), store.risk_of_disk().as_slice(), report);
+        risks::report(
+            "network_disk",
+            &store.path.to_string_lossy(),
+            store.risk_of_disk().as_slice(),
+            report,
+        );
     }
 }
 
@@ -157,8 +178,8 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<F
     })
 }
 
-/// Returns this user's store if it granted `lease`, and the current nodes are only inherited from an
-/// enclosing `run`.
+/// Returns this user's store if it granted `lease`, and the current nodes are only inherited from
+/// an enclosing `run`.
 pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Fleet> {
     Inherited::by(given)?;
     let origin = Origin::in_token(lease.token().as_str())?;
@@ -184,9 +205,15 @@ async fn open_urls(
     let addresses: Vec<String> = urls.iter().map(|url| redacted(url)).collect();
     let quorum = match size {
         1 => "locking on 1 node".to_owned(),
-        _ => format!("locking on {size} nodes, of which {} must agree", Quorum::majority_of(size)),
+        _ => format!(
+            "locking on {size} nodes, of which {} must agree",
+            Quorum::majority_of(size)
+        ),
     };
-    report.detail("nodes", &format!("{quorum}: {} (from {source})", addresses.join(", ")));
+    report.detail(
+        "nodes",
+        &format!("{quorum}: {} (from {source})", addresses.join(", ")),
+    );
     let (redsync, is_local) = (builder.build()?, are_files(&urls));
     let mut fleet = Fleet {
         redsync,
@@ -219,9 +246,13 @@ impl Fleet {
         // Keeps the fence counter at least as long as the lock, even for an expiry of months.
         let retention = Proposal::DEFAULT_RETENTION.max(expiry);
         let options = LockOptions::new().expiry(expiry).fence_retention(retention);
-        // A longer time-out for a file: a slow reply means a busy machine, and no other node could vote
-        // instead.
-        if self.is_local { options.timeout_factor(LOCAL_TIMEOUT_FACTOR) } else { options }
+        // A longer time-out for a file: a slow reply means a busy machine, and no other node could
+        // vote instead.
+        if self.is_local {
+            options.timeout_factor(LOCAL_TIMEOUT_FACTOR)
+        } else {
+            options
+        }
     }
 
     /// True if all nodes are files on this machine.
@@ -262,7 +293,8 @@ impl Fleet {
         }
     }
 
-    /// Whom the locks exclude: `user` or `machine` for the store of either, or all clients of the `nodes`.
+    /// Whom the locks exclude: `user` or `machine` for the store of either, or all clients of the
+    /// `nodes`.
     pub(crate) fn scope(&self) -> &'static str {
         match self.store.as_ref().map(|store| store.scope) {
             Some(Scope::User) => "user",
@@ -273,12 +305,18 @@ impl Fleet {
 
     /// True if the user has named these nodes, or this store.
     pub(crate) fn is_named(&self, given: &Global) -> bool {
-        Inherited::by(given).is_none() && self.store.as_ref().is_none_or(|store| store.scope != Scope::User)
+        Inherited::by(given).is_none()
+            && self
+                .store
+                .as_ref()
+                .is_none_or(|store| store.scope != Scope::User)
     }
 
     /// Adds to `failure` which nodes redsync has queried.
     pub(crate) fn with_location(&self, failure: Failure) -> Failure {
-        failure.with(&format!("; redsync asked {}", self.location())).fact("asked", json!(self.addresses))
+        failure
+            .with(&format!("; redsync asked {}", self.location()))
+            .fact("asked", json!(self.addresses))
     }
 
     /// Adds the source of the nodes and the next step to a failure without a quorum.
@@ -291,7 +329,13 @@ impl Fleet {
             // A shell lacks the variables of a crontab, and `doctor` would check the local store.
             (Some(Source::Environment), _) => format!("{RUN_DOCTOR} with the same {NODES}"),
             (Some(source), _) => format!("{RUN_DOCTOR}; the nodes are from {source}"),
-            (None, Some(LocalStore { scope: Scope::Machine, .. })) => format!("{RUN_DOCTOR} with --machine"),
+            (
+                None,
+                Some(LocalStore {
+                    scope: Scope::Machine,
+                    ..
+                }),
+            ) => format!("{RUN_DOCTOR} with --machine"),
             (None, _) => RUN_DOCTOR.to_owned(),
         })
     }
@@ -306,45 +350,62 @@ impl Fleet {
         self.redsync.has_restart_guard().then_some(expiry)
     }
 
-    /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so this sends
-    /// no request.
+    /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so
+    /// this sends no request.
     pub(crate) async fn report_health_warnings(&self, report: &Report) {
-        let Ok((warnings, are_all)) = self.redsync.health().await else { return };
+        let Ok((warnings, are_all)) = self.redsync.health().await else {
+            return;
+        };
         let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
         // The parameters of a URL decide about some risks.
-        risks::report_known("unfit_node", &self.urls.join(" "), &warnings, are_all, report);
+        risks::report_known(
+            "unfit_node",
+            &self.urls.join(" "),
+            &warnings,
+            are_all,
+            report,
+        );
     }
 
     /// True if a node can fail over to another server.
     pub(crate) fn may_fail_over(&self) -> bool {
-        self.urls.iter().any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
+        self.urls
+            .iter()
+            .any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
     }
 
-    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stays` is how long they
-    /// would otherwise be out of date.
+    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stays` is how
+    /// long they would otherwise be out of date.
     ///
-    /// A slow node cannot be distinguished from a hung one, so the time-out for its connection is a share of
-    /// `stays`.
+    /// A slow node cannot be distinguished from a hung one, so the time-out for its connection is a
+    /// share of `stays`.
     pub(crate) async fn wait_for_slow_nodes(&self, name: &str, stays: Duration) {
-        // This sends no request, and completes when each node has connected or failed, or after a second.
+        // This sends no request, and completes when each node has connected or failed, or after a
+        // second.
         let connected = self.redsync.health_warnings();
         if self.size() == 1 || timeout(stays / 40, connected).await.is_err() {
             return;
         }
         let began = Instant::now();
-        let Ok(inspection) = self.redsync.inspect(name).await else { return };
-        if !inspection.nodes().iter().any(|node| matches!(node.answer, Err(NodeError::Timeout { .. }))) {
-            // The change may need further round trips, such as one to load its script. None takes longer than
-            // this inspection.
+        let Ok(inspection) = self.redsync.inspect(name).await else {
+            return;
+        };
+        if !inspection
+            .nodes()
+            .iter()
+            .any(|node| matches!(node.answer, Err(NodeError::Timeout { .. })))
+        {
+            // The change may need further round trips, such as one to load its script. None takes
+            // longer than this inspection.
             self.redsync.drain(began.elapsed() * 3).await;
         }
     }
 
-    /// Fails if two URLs lead to the same server, because it would vote twice. The attempt itself reports
-    /// other errors.
+    /// Fails if two URLs lead to the same server, because it would vote twice. The attempt itself
+    /// reports other errors.
     ///
-    /// Does not wait for a hung node. Such a node votes only after it has proved that it is a different
-    /// server.
+    /// Does not wait for a hung node. Such a node votes only after it has proved that it is a
+    /// different server.
     async fn refuse_duplicates(&mut self) -> Result<(), Failure> {
         if self.size() == 1 {
             return Ok(());
@@ -358,12 +419,14 @@ impl Fleet {
         }
     }
 
-    /// How long pending releases may delay the exit: as long as the nodes took to reply at the start. Every
-    /// release has been sent by then, except to nodes without a connection. Leases that remain expire.
+    /// How long pending releases may delay the exit: as long as the nodes took to reply at the
+    /// start. Every release has been sent by then, except to nodes without a connection. Leases
+    /// that remain expire.
     pub(crate) fn drain_limit(&self) -> Duration {
         const LEAST: Duration = Duration::from_millis(25);
         const MOST: Duration = Duration::from_millis(500);
-        self.reply_time.map_or(MOST, |after| after.clamp(LEAST, MOST))
+        self.reply_time
+            .map_or(MOST, |after| after.clamp(LEAST, MOST))
     }
 }
 
@@ -378,8 +441,8 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     )))
 }
 
-/// The command line overrides the environment, and the environment the file. Contradictory variables are an
-/// error.
+/// The command line overrides the environment, and the environment the file. Contradictory
+/// variables are an error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
         Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
@@ -392,11 +455,18 @@ pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
 
 fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     match (given.nodes.is_empty(), given.machine) {
-        (false, true) => return Err(Failure::usage("--machine and --node cannot be used together")),
+        (false, true) => {
+            return Err(Failure::usage(
+                "--machine and --node cannot be used together",
+            ));
+        }
         (false, false) => {
             let one = |text: &String| match node_list::one(text) {
                 Ok(url) => Ok(url.to_owned()),
-                Err(reason) => Err(Failure::usage(format!("--node {}: {reason}", redacted(text)))),
+                Err(reason) => Err(Failure::usage(format!(
+                    "--node {}: {reason}",
+                    redacted(text)
+                ))),
             };
             return given
                 .nodes
@@ -419,7 +489,9 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     match (urls_from_environment()?, machine_from_environment()?) {
         // The user's own variable overrides the one that redsync set.
         (Some(_), true) if inherited == Some(NODES) => Ok(Nodes::Machine),
-        (Some(urls), true) if inherited == Some(MACHINE) => Ok(Nodes::Urls(urls, Source::Environment)),
+        (Some(urls), true) if inherited == Some(MACHINE) => {
+            Ok(Nodes::Urls(urls, Source::Environment))
+        }
         (Some(_), true) => Err(Failure::usage(format!(
             "{NODES} and {MACHINE} are both set; unset one of them, or use --node or --machine"
         ))),
@@ -429,16 +501,19 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     }
 }
 
-/// The variables to set for the command of `run` with these arguments. Those with `None` are to be removed.
+/// The variables to set for the command of `run` with these arguments. Those with `None` are to be
+/// removed.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     [nodes_for_command(given), prefix::for_command(given)].concat()
 }
 
 fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
-    // The command reads the file itself, so no password enters its environment. It may change its directory
-    // first.
+    // The command reads the file itself, so no password enters its environment. It may change its
+    // directory first.
     if let Some(file) = NodesFile::find() {
-        let absolute = path::absolute(&file.path).ok().filter(|absolute| *absolute != file.path);
+        let absolute = path::absolute(&file.path)
+            .ok()
+            .filter(|absolute| *absolute != file.path);
         let absolute = absolute.and_then(|path| path.into_os_string().into_string().ok());
         return Vec::from_iter(absolute.map(|path| (nodes_file::VARIABLE, Some(path))));
     }
@@ -446,7 +521,8 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
         Ok(Nodes::Urls(urls, Source::CommandLine)) => {
             let value = urls.join(",");
             // An address that the variable cannot hold is not passed on.
-            if node_list::split(&value).as_deref() != Ok(&urls.iter().map(String::as_str).collect::<Vec<_>>())
+            if node_list::split(&value).as_deref()
+                != Ok(&urls.iter().map(String::as_str).collect::<Vec<_>>())
             {
                 return Vec::new();
             }
@@ -467,11 +543,15 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     if let Some(expiry) = given.max_expiry {
         passed_on["max_expiry_ms"] = millis(expiry);
     }
-    vec![(variable, Some(value)), (other, None), (inherited::VARIABLE, Some(passed_on.to_string()))]
+    vec![
+        (variable, Some(value)),
+        (other, None),
+        (inherited::VARIABLE, Some(passed_on.to_string())),
+    ]
 }
 
-/// Returns `None` if the variable is not set. An empty value is an error: a script probably uses an unset
-/// variable, and a local lock would not exclude other machines.
+/// Returns `None` if the variable is not set. An empty value is an error: a script probably uses an
+/// unset variable, and a local lock would not exclude other machines.
 fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
     let text = match env::var(NODES) {
         Ok(text) => text,
@@ -481,7 +561,8 @@ fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
             return Err(Failure::usage(format!("{NODES} is not valid UTF-8")));
         }
     };
-    let urls = node_list::split(&text).map_err(|reason| Failure::usage(format!("{NODES}: {reason}")))?;
+    let urls =
+        node_list::split(&text).map_err(|reason| Failure::usage(format!("{NODES}: {reason}")))?;
     if urls.is_empty() {
         return Err(Failure::usage(format!(
             "{NODES} is set but names no node; set it to URLs, such as redis://HOST1,redis://HOST2,redis://HOST3, or \
@@ -501,7 +582,9 @@ fn machine_from_environment() -> Result<bool, Failure> {
     match variables::read(MACHINE).as_deref() {
         None | Some("0") => Ok(false),
         Some("1") => Ok(true),
-        Some(value) => Err(Failure::usage(format!("{MACHINE} is {value:?}; it must be 1 or 0"))),
+        Some(value) => Err(Failure::usage(format!(
+            "{MACHINE} is {value:?}; it must be 1 or 0"
+        ))),
     }
 }
 
@@ -517,8 +600,11 @@ mod tests {
 
     #[test]
     fn nodes_are_local_if_all_of_them_are_files() {
-        let are_files = |urls: &[&str]| are_files(&urls.iter().map(ToString::to_string).collect::<Vec<_>>());
-        assert!(are_files(&["sqlite:///a"]) && are_files(&[" SQLite:///a", "sqlite:///b?mode=0660"]));
+        let are_files =
+            |urls: &[&str]| are_files(&urls.iter().map(ToString::to_string).collect::<Vec<_>>());
+        assert!(
+            are_files(&["sqlite:///a"]) && are_files(&[" SQLite:///a", "sqlite:///b?mode=0660"])
+        );
         assert!(!are_files(&["redis://a"]) && !are_files(&["sqlite:///a", "redis://a"]));
     }
 }

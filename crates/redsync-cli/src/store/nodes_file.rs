@@ -1,7 +1,8 @@
-//! The file that names the nodes of a machine, for commands that have no environment, as under cron.
+//! The file that names the nodes of a machine, for commands that have no environment, as under
+//! cron.
 //!
-//! Only the absence of the default file leads to the local store. Any other fault is an error, because a
-//! local lock would not exclude other machines.
+//! Only the absence of the default file leads to the local store. Any other fault is an error,
+//! because a local lock would not exclude other machines.
 
 use std::env;
 use std::fs::{self, File};
@@ -40,8 +41,8 @@ struct Contents {
     suspect_lines: Vec<SuspectLine>,
 }
 
-/// A line that probably does not mean what its author intended. It still counts as written, because other
-/// machines may have the same line.
+/// A line that probably does not mean what its author intended. It still counts as written, because
+/// other machines may have the same line.
 struct SuspectLine {
     number: usize,
     text: String,
@@ -60,29 +61,43 @@ enum Mistake {
 impl NodesFile {
     /// Returns the file that redsync has to read if nothing else names the nodes.
     pub(crate) fn find() -> Option<Self> {
-        let at = |path: PathBuf| Self { path, settings: Settings::default(), suspect_lines: Vec::new() };
+        let at = |path: PathBuf| Self {
+            path,
+            settings: Settings::default(),
+            suspect_lines: Vec::new(),
+        };
         match env::var_os(VARIABLE) {
             Some(path) => {
                 // The name of a file may end in a blank or a quote.
                 let is_exact = path.to_str().is_none() || Path::new(&path).exists();
-                let path = if is_exact { path } else { variables::read(VARIABLE).unwrap_or_default().into() };
+                let path = if is_exact {
+                    path
+                } else {
+                    variables::read(VARIABLE).unwrap_or_default().into()
+                };
                 (path != "none").then(|| at(path.into()))
             }
             None => may_exist(Path::new(DEFAULT)).then(|| at(DEFAULT.into())),
         }
     }
 
-    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults do not
-    /// matter.
+    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults
+    /// do not matter.
     pub(crate) fn naming(urls: &[String]) -> Option<Self> {
-        let origin = |urls: &[String]| Origin::of(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>());
+        let origin =
+            |urls: &[String]| Origin::of(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>());
         let mut file = Self::find().filter(|file| file.path.is_file())?;
         (origin(&file.read().ok()?) == origin(urls)).then_some(file)
     }
 
-    /// Reads the settings, and returns the addresses, at least one. An error quotes nothing from the file.
+    /// Reads the settings, and returns the addresses, at least one. An error quotes nothing from
+    /// the file.
     pub(crate) fn read(&mut self) -> Result<Vec<String>, Failure> {
-        let Contents { addresses, settings, suspect_lines } = self.contents()?;
+        let Contents {
+            addresses,
+            settings,
+            suspect_lines,
+        } = self.contents()?;
         self.settings = settings;
         self.suspect_lines = suspect_lines;
         Ok(addresses.into_iter().map(|(_, address)| address).collect())
@@ -92,7 +107,10 @@ impl NodesFile {
     pub(crate) fn first_line_with(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
         // A second reading of a pipe would wait for its writer.
         let Contents { addresses, .. } = self.path.is_file().then(|| self.contents().ok())??;
-        addresses.into_iter().find(|(_, address)| is_wanted(address)).map(|(line, _)| line)
+        addresses
+            .into_iter()
+            .find(|(_, address)| is_wanted(address))
+            .map(|(line, _)| line)
     }
 
     fn contents(&self) -> Result<Contents, Failure> {
@@ -103,7 +121,9 @@ impl NodesFile {
         {
             return Err(Failure::usage(match error.kind() {
                 ErrorKind::PermissionDenied => {
-                    format!("cannot read the nodes in {path}: {error}; add this user to the file's group")
+                    format!(
+                        "cannot read the nodes in {path}: {error}; add this user to the file's group"
+                    )
                 }
                 // The variable may hold an address by mistake, which may contain a password.
                 _ if path.is_empty() || path.contains([':', '=']) => {
@@ -130,7 +150,8 @@ impl NodesFile {
     /// Returns the same warnings for `doctor`.
     pub(crate) fn findings_of_suspect_lines(&self) -> Vec<Finding> {
         let finding = |line: &SuspectLine| {
-            Finding::new(Severity::Warning, SUSPECT_LINE, self.describe(line)).with_fix(line.mistake.remedy())
+            Finding::new(Severity::Warning, SUSPECT_LINE, self.describe(line))
+                .with_fix(line.mistake.remedy())
         };
         self.suspect_lines.iter().map(finding).collect()
     }
@@ -155,7 +176,9 @@ impl NodesFile {
                 "readable_password",
                 format!("all users can read the passwords in {path}"),
             )
-            .with_fix(format!("give it the group of the users that lock, and chmod 0640 {word}"))
+            .with_fix(format!(
+                "give it the group of the users that lock, and chmod 0640 {word}"
+            ))
         })
     }
 }
@@ -166,20 +189,28 @@ impl Contents {
         let mistake = if let Some(setting) = setting_in(line)? {
             let merged = self.settings.clone().or(&setting);
             if merged != setting.or(&self.settings) {
-                return Err("an earlier line has another value for this setting; keep one of them".to_owned());
+                return Err(
+                    "an earlier line has another value for this setting; keep one of them"
+                        .to_owned(),
+                );
             }
             self.settings = merged;
             Mistake::in_setting(line)
         } else {
             let found = node_list::split(line)?;
-            self.addresses.extend(found.iter().map(|address| (number, (*address).to_owned())));
+            self.addresses
+                .extend(found.iter().map(|address| (number, (*address).to_owned())));
             Mistake::in_nodes(line, &found)
         };
 
         if let Some(mistake) = mistake
             && self.suspect_lines.len() < MAX_SUSPECT_LINES
         {
-            self.suspect_lines.push(SuspectLine { number, text: line.to_owned(), mistake });
+            self.suspect_lines.push(SuspectLine {
+                number,
+                text: line.to_owned(),
+                mistake,
+            });
         }
         Ok(())
     }
@@ -228,7 +259,8 @@ impl Mistake {
             return None;
         }
 
-        // A server's address with such a mistake fails by itself, but any text can be the name of a file.
+        // A server's address with such a mistake fails by itself, but any text can be the name of a
+        // file.
         addresses.iter().find_map(|address| {
             let (scheme, path) = address.split_once("://")?;
             if !scheme.eq_ignore_ascii_case("sqlite") {
@@ -250,8 +282,12 @@ impl Mistake {
     const fn effect(self) -> &'static str {
         match self {
             Self::Variable => "a variable in it is not expanded",
-            Self::SecondSetting => "it seems to have a further setting, which counts as part of the value",
-            Self::AppendedUrl => "it seems to end in another node, which counts as part of the value",
+            Self::SecondSetting => {
+                "it seems to have a further setting, which counts as part of the value"
+            }
+            Self::AppendedUrl => {
+                "it seems to end in another node, which counts as part of the value"
+            }
             Self::SemicolonInValue => "its semicolon counts as part of the value",
             Self::SemicolonBeforeNode => "a semicolon does not begin a comment",
         }
@@ -266,39 +302,48 @@ impl Mistake {
             Self::SemicolonInValue => {
                 "begin a comment with #, or put the value into single quotes to keep it"
             }
-            Self::SemicolonBeforeNode => "begin a comment with #, or remove the semicolon to keep the node",
+            Self::SemicolonBeforeNode => {
+                "begin a comment with #, or remove the semicolon to keep the node"
+            }
         }
     }
 }
 
 /// True if `text` seems to end in a URL or a connection string.
 fn has_address(text: &str) -> bool {
-    let has_parameter = text.split_once(',').is_some_and(|(_, rest)| rest.contains('='));
+    let has_parameter = text
+        .split_once(',')
+        .is_some_and(|(_, rest)| rest.contains('='));
     text.contains("://") || text.contains("unix:/") || has_parameter || has_password_parameter(text)
 }
 
 fn has_setting(text: &str) -> bool {
-    text.split_once("REDSYNC_").is_some_and(|(_, rest)| rest.contains('='))
+    text.split_once("REDSYNC_")
+        .is_some_and(|(_, rest)| rest.contains('='))
 }
 
 /// True if `url` has a password before its `@`, or in a parameter. A lone word there may be a user.
 fn has_password(url: &str) -> bool {
-    let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());
+    let authority = url
+        .split_once("://")
+        .and_then(|(_, rest)| rest.split(['/', '?']).next());
     let login = authority.and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
     login.is_some_and(|(_, password)| !password.is_empty()) || has_password_parameter(url)
 }
 
 fn has_password_parameter(url: &str) -> bool {
-    ["password=", "pass=", "auth="].iter().any(|name| url.to_ascii_lowercase().contains(name))
+    ["password=", "pass=", "auth="]
+        .iter()
+        .any(|name| url.to_ascii_lowercase().contains(name))
 }
 
-/// True unless the file is certainly absent. A link without a target counts, and so does a directory that
-/// this user cannot search.
+/// True unless the file is certainly absent. A link without a target counts, and so does a
+/// directory that this user cannot search.
 fn may_exist(path: &Path) -> bool {
     match fs::symlink_metadata(path).map_err(|error| error.kind()) {
-        Err(ErrorKind::NotFound) => {
-            path.parent().is_some_and(|parent| parent.is_symlink() && !parent.exists())
-        }
+        Err(ErrorKind::NotFound) => path
+            .parent()
+            .is_some_and(|parent| parent.is_symlink() && !parent.exists()),
         Err(ErrorKind::NotADirectory) => false,
         _ => true,
     }
@@ -306,7 +351,10 @@ fn may_exist(path: &Path) -> bool {
 
 fn parse(bytes: &[u8]) -> Result<Contents, String> {
     if bytes.len() as u64 > MAX_BYTES {
-        return Err(format!("it is longer than {} KiB, so it is no list of nodes", MAX_BYTES / 1024));
+        return Err(format!(
+            "it is longer than {} KiB, so it is no list of nodes",
+            MAX_BYTES / 1024
+        ));
     }
     // A comment may be in any encoding.
     let text = decoded(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
@@ -314,7 +362,8 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
     let mut contents = Contents::default();
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
-        let before = marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
+        let before =
+            marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
         if before.is_some_and(|before| {
             !before.contains('#')
                 && (before.to_lowercase().contains("sqlite:") || has_password_parameter(before))
@@ -328,11 +377,15 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
         }
 
-        contents.add_line(number, line).map_err(|reason| format!("line {number}: {reason}"))?;
+        contents
+            .add_line(number, line)
+            .map_err(|reason| format!("line {number}: {reason}"))?;
     }
 
     if contents.addresses.is_empty() {
-        return Err("it names no node; write one URL on each line, such as redis://HOST".to_owned());
+        return Err(
+            "it names no node; write one URL on each line, such as redis://HOST".to_owned(),
+        );
     }
     Ok(contents)
 }
@@ -343,20 +396,37 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
 fn setting_in(line: &str) -> Result<Option<Settings>, String> {
     let line = line.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let line = line.strip_prefix("export ").map_or(line, str::trim_start);
-    let Some((word, rest)) = line.find(['=', ' ', '\t']).map(|at| line.split_at(at)) else { return Ok(None) };
+    let Some((word, rest)) = line.find(['=', ' ', '\t']).map(|at| line.split_at(at)) else {
+        return Ok(None);
+    };
     // Also recognizes other spellings, such as that of the option, in order to name the right one.
-    let meant = bare(word).trim_start_matches('-').replace('-', "_").to_ascii_uppercase();
+    let meant = bare(word)
+        .trim_start_matches('-')
+        .replace('-', "_")
+        .to_ascii_uppercase();
     let is_meant = |name: &&str| *name == meant || name.strip_prefix("REDSYNC_") == Some(&meant);
     let Some(name) = settings::NAMES.into_iter().find(is_meant) else {
-        // A connection string may begin with a host such as `redsync-prod`, but has a comma before its `=`.
-        let is_variable = meant.starts_with("REDSYNC_") && !meant.contains(',') && rest.starts_with('=');
+        // A connection string may begin with a host such as `redsync-prod`, but has a comma before
+        // its `=`.
+        let is_variable =
+            meant.starts_with("REDSYNC_") && !meant.contains(',') && rest.starts_with('=');
         if is_variable && meant != node_list::NODES {
-            return Err(format!("it is no setting of this file; use {}", settings::NAMES.join(", ")));
+            return Err(format!(
+                "it is no setting of this file; use {}",
+                settings::NAMES.join(", ")
+            ));
         }
         return Ok(None);
     };
-    let Some(value) = rest.trim_start().strip_prefix('=').filter(|_| word == name).map(str::trim) else {
-        return Err(format!("it is neither a URL nor a setting; write {name}=VALUE"));
+    let Some(value) = rest
+        .trim_start()
+        .strip_prefix('=')
+        .filter(|_| word == name)
+        .map(str::trim)
+    else {
+        return Err(format!(
+            "it is neither a URL nor a setting; write {name}=VALUE"
+        ));
     };
     let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
     if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
@@ -365,7 +435,9 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
         ));
     }
     let mut setting = Settings::default();
-    setting.set(name, bare(value)).map_err(|reason| format!("{name}: {reason}"))?;
+    setting
+        .set(name, bare(value))
+        .map_err(|reason| format!("{name}: {reason}"))?;
     Ok(Some(setting))
 }
 
@@ -389,21 +461,30 @@ mod tests {
 
     #[test]
     fn a_user_or_a_password_file_is_no_password() {
-        for url in
-            ["redis://:p@h", "unix://ann:p@/s", "redis://h?auth=p", "redis+sentinel://h/m?sentinelPassword=p"]
-        {
+        for url in [
+            "redis://:p@h",
+            "unix://ann:p@/s",
+            "redis://h?auth=p",
+            "redis+sentinel://h/m?sentinelPassword=p",
+        ] {
             assert!(has_password(url), "{url}");
         }
-        for url in
-            ["redis://ann:@h", "redis://ann@h:1?password_file=/p", "redis://h:1?user=a@b", "unix:///a:b@c"]
-        {
+        for url in [
+            "redis://ann:@h",
+            "redis://ann@h:1?password_file=/p",
+            "redis://h:1?user=a@b",
+            "unix:///a:b@c",
+        ] {
             assert!(!has_password(url), "{url}");
         }
     }
 
     #[test]
     fn a_host_may_begin_like_a_setting() {
-        for line in ["redsync-prod.example:6380,password=p", "REDSYNC_1:6379,ssl=True,password=p"] {
+        for line in [
+            "redsync-prod.example:6380,password=p",
+            "REDSYNC_1:6379,ssl=True,password=p",
+        ] {
             assert_eq!(setting_in(line), Ok(None), "{line}");
         }
         for line in ["REDSYNC_PERFIX=a,b", "redsync-perfix=a"] {
@@ -417,15 +498,27 @@ mod tests {
             ("REDSYNC_PREFIX=${STAGE}:", Some(Mistake::Variable)),
             ("export REDSYNC_PREFIX=\"$STAGE:\"", Some(Mistake::Variable)),
             ("sqlite:///srv/$STAGE/locks", Some(Mistake::Variable)),
-            ("REDSYNC_PREFIX='a:' REDSYNC_MAX_EXPIRY='30s'", Some(Mistake::SecondSetting)),
-            ("REDSYNC_PREFIX=a:REDSYNC_MAX_EXPIRY=30s", Some(Mistake::SecondSetting)),
+            (
+                "REDSYNC_PREFIX='a:' REDSYNC_MAX_EXPIRY='30s'",
+                Some(Mistake::SecondSetting),
+            ),
+            (
+                "REDSYNC_PREFIX=a:REDSYNC_MAX_EXPIRY=30s",
+                Some(Mistake::SecondSetting),
+            ),
             ("REDSYNC_PREFIX=a:redis://b", Some(Mistake::AppendedUrl)),
             ("REDSYNC_PREFIX=a:;old", Some(Mistake::SemicolonInValue)),
             ("  ;redis://b", Some(Mistake::SemicolonBeforeNode)),
             ("redis://b ; redis://c", Some(Mistake::SemicolonBeforeNode)),
             ("sqlite:///srv/`hostname`.db", Some(Mistake::Variable)),
-            ("REDSYNC_PREFIX=a:b:6380,ssl=false", Some(Mistake::AppendedUrl)),
-            ("REDSYNC_PREFIX=a:unix:/run/redis", Some(Mistake::AppendedUrl)),
+            (
+                "REDSYNC_PREFIX=a:b:6380,ssl=false",
+                Some(Mistake::AppendedUrl),
+            ),
+            (
+                "REDSYNC_PREFIX=a:unix:/run/redis",
+                Some(Mistake::AppendedUrl),
+            ),
             ("REDSYNC_PREFIX={locks}:", None),
             ("REDSYNC_PREFIX='$a;b://'", None),
             ("REDSYNC_PREFIX=\"ann's app:\" # costs $5; ok", None),
@@ -434,7 +527,11 @@ mod tests {
             (";;;", None),
         ] {
             let contents = parse(format!("redis://a\n{line}\n").as_bytes()).unwrap();
-            assert_eq!(contents.suspect_lines.first().map(|line| line.mistake), expected, "{line}");
+            assert_eq!(
+                contents.suspect_lines.first().map(|line| line.mistake),
+                expected,
+                "{line}"
+            );
         }
     }
 
@@ -444,7 +541,13 @@ mod tests {
         let path = |name| directory.path().join(name);
         fs::write(path("file"), "").unwrap();
         symlink("missing", path("link")).unwrap();
-        assert_eq!(["file", "link", "link/nodes"].map(|name| may_exist(&path(name))), [true; 3]);
-        assert_eq!(["missing", "missing/nodes", "file/nodes"].map(|name| may_exist(&path(name))), [false; 3]);
+        assert_eq!(
+            ["file", "link", "link/nodes"].map(|name| may_exist(&path(name))),
+            [true; 3]
+        );
+        assert_eq!(
+            ["missing", "missing/nodes", "file/nodes"].map(|name| may_exist(&path(name))),
+            [false; 3]
+        );
     }
 }

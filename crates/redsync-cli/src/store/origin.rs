@@ -1,12 +1,13 @@
 //! The origin of a lease: a tag in its token that identifies the nodes that granted it.
 //!
-//! The tag only serves to explain why a lease is not found; no decision depends on it. It is a 16-bit hash of
-//! the addresses. It replaces the token's last four random bytes, because earlier versions could not parse a
-//! lease with another field.
+//! The tag only serves to explain why a lease is not found; no decision depends on it. It is a
+//! 16-bit hash of the addresses. It replaces the token's last four random bytes, because earlier
+//! versions could not parse a lease with another field.
 
 use std::fmt;
 
-/// The nodes, as a hash of their addresses. Logins, parameters, defaults and the order make no difference.
+/// The nodes, as a hash of their addresses. Logins, parameters, defaults and the order make no
+/// difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin(u16);
 
@@ -27,18 +28,23 @@ impl Origin {
     pub(crate) fn tag(self, token: &str) -> String {
         match (token.get(..TAG), token.get(END..)) {
             (Some(random), Some(rest)) => {
-                format!("{random}{:08x}{rest}", hash(random) ^ (u32::from(self.0) * TWICE))
+                format!(
+                    "{random}{:08x}{rest}",
+                    hash(random) ^ (u32::from(self.0) * TWICE)
+                )
             }
             _ => token.to_owned(),
         }
     }
 
-    /// The origin in a token. `None` for a token without a tag, as from the library or from an earlier
-    /// version. One in 65,536 of these seems to have one by chance.
+    /// The origin in a token. `None` for a token without a tag, as from the library or from an
+    /// earlier version. One in 65,536 of these seems to have one by chance.
     pub(crate) fn in_token(token: &str) -> Option<Self> {
         let tag = u32::from_str_radix(token.get(TAG..END)?, 16).ok()?;
         let twice = tag ^ hash(token.get(..TAG)?);
-        twice.is_multiple_of(TWICE).then_some(Self((twice / TWICE) as u16))
+        twice
+            .is_multiple_of(TWICE)
+            .then_some(Self((twice / TWICE) as u16))
     }
 }
 
@@ -49,12 +55,20 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Two addresses of the same server, such as `valkey://A:6379/0` and `redis://a`, become the same text.
+/// Two addresses of the same server, such as `valkey://A:6379/0` and `redis://a`, become the same
+/// text.
 fn normal(address: &str) -> String {
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
-    let scheme = scheme.to_ascii_lowercase().replace("valkey", "redis").replace("rediss", "redis");
+    let scheme = scheme
+        .to_ascii_lowercase()
+        .replace("valkey", "redis")
+        .replace("rediss", "redis");
     let (hosts, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let port = if scheme.ends_with("+sentinel") { ":26379" } else { ":6379" };
+    let port = if scheme.ends_with("+sentinel") {
+        ":26379"
+    } else {
+        ":6379"
+    };
     let mut hosts: Vec<String> = hosts.split(',').map(str::to_ascii_lowercase).collect();
     hosts.iter_mut().for_each(|host| {
         if let Some(alone) = host.strip_suffix(port) {
@@ -63,20 +77,26 @@ fn normal(address: &str) -> String {
     });
     hosts.sort_unstable();
     let path = path.trim_end_matches('/');
-    format!("{scheme}://{}{}", hosts.join(","), path.strip_suffix("/0").unwrap_or(path))
+    format!(
+        "{scheme}://{}{}",
+        hosts.join(","),
+        path.strip_suffix("/0").unwrap_or(path)
+    )
 }
 
 /// FNV-1a, because it is the same in all versions of redsync.
 pub(crate) fn hash(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    text.bytes().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    })
 }
 
 /// Where the tag begins and ends, in hexadecimal digits.
 const TAG: usize = 32;
 const END: usize = 40;
 
-/// Multiplying by this repeats a 16-bit number in both halves of 32 bits. Equal halves distinguish a tag from
-/// random digits.
+/// Multiplying by this repeats a 16-bit number in both halves of 32 bits. Equal halves distinguish
+/// a tag from random digits.
 const TWICE: u32 = 0x1_0001;
 
 #[cfg(test)]
@@ -87,7 +107,12 @@ mod tests {
     use super::*;
 
     fn origin(addresses: &[&str]) -> Origin {
-        Origin::of(&addresses.iter().map(ToString::to_string).collect::<Vec<_>>())
+        Origin::of(
+            &addresses
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -99,7 +124,10 @@ mod tests {
             let drawn = redsync::node::drawn_token(&owner, 1_785_312_345_678, true);
             let tagged = here.tag(drawn.as_str());
             assert_eq!(Origin::in_token(&tagged), Some(here));
-            assert_eq!((&tagged[..TAG], &tagged[END..]), (&drawn.as_str()[..TAG], &drawn.as_str()[END..]));
+            assert_eq!(
+                (&tagged[..TAG], &tagged[END..]),
+                (&drawn.as_str()[..TAG], &drawn.as_str()[END..])
+            );
             assert_eq!(Token::from_text(&tagged).unwrap().owner(), Some("web-1:20"));
         }
     }
@@ -107,7 +135,8 @@ mod tests {
     #[test]
     fn tokens_without_a_tag_are_of_unknown_origin() {
         let owner = OwnerLabel::new("web-1:20").unwrap();
-        let seem_tagged = (0..10_000).filter(|_| Origin::in_token(random_token(&owner).as_str()).is_some());
+        let seem_tagged =
+            (0..10_000).filter(|_| Origin::in_token(random_token(&owner).as_str()).is_some());
         assert!(seem_tagged.count() < 5);
         for token in ["", "5f1c", "q1Zx+/b4u0r3o0B3m9nD3A==", &"ñ".repeat(40)] {
             assert_eq!(Origin::in_token(token), None, "{token}");
@@ -116,21 +145,33 @@ mod tests {
     }
 
     fn tagged_here(token: &str) -> String {
-        if token.len() < END { origin(&["redis://a"]).tag(token) } else { token.to_owned() }
+        if token.len() < END {
+            origin(&["redis://a"]).tag(token)
+        } else {
+            token.to_owned()
+        }
     }
 
     #[test]
     fn another_spelling_is_the_same_origin() {
         for (one, other) in [
-            (&["redis://a", "redis://b"][..], &["redis://B:6379/", "valkey://a/0"][..]),
+            (
+                &["redis://a", "redis://b"][..],
+                &["redis://B:6379/", "valkey://a/0"][..],
+            ),
             (&["redis://a"], &["rediss://a:6379/0"]),
-            (&["redis+sentinel://a,b:26379/main"], &["valkey+sentinel://b,a/main/0"]),
+            (
+                &["redis+sentinel://a,b:26379/main"],
+                &["valkey+sentinel://b,a/main/0"],
+            ),
         ] {
             assert_eq!(origin(one), origin(other), "{one:?} {other:?}");
         }
-        for (one, other) in
-            [("redis://a", "redis://a/1"), ("redis://a:1", "redis://a:2"), ("sqlite:///a", "sqlite:///A")]
-        {
+        for (one, other) in [
+            ("redis://a", "redis://a/1"),
+            ("redis://a:1", "redis://a:2"),
+            ("sqlite:///a", "sqlite:///A"),
+        ] {
             assert_ne!(origin(&[one]), origin(&[other]), "{one} {other}");
         }
     }

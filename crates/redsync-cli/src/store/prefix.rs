@@ -1,7 +1,7 @@
 //! The prefix of all keys: from `--prefix`, else from REDSYNC_PREFIX.
 //!
-//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user has set
-//! stays as it is. A second variable with the same value shows that redsync set the first.
+//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user
+//! has set stays as it is. A second variable with the same value shows that redsync set the first.
 
 use std::env;
 
@@ -23,9 +23,9 @@ pub(crate) fn own(given: &Global) -> Option<String> {
 /// The variables to set for the command of `run`.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     match &given.prefix {
-        Some(prefix) if of_user().is_none() => {
-            [VARIABLE, INHERITED].map(|name| (name, Some(prefix.clone()))).into()
-        }
+        Some(prefix) if of_user().is_none() => [VARIABLE, INHERITED]
+            .map(|name| (name, Some(prefix.clone())))
+            .into(),
         _ => Vec::new(),
     }
 }
@@ -36,5 +36,7 @@ fn of_user() -> Option<String> {
 
 /// The prefix that an enclosing `run` has set. It is not trimmed, because `--prefix` is not.
 fn inherited() -> Option<String> {
-    env::var(VARIABLE).ok().filter(|prefix| env::var(INHERITED).is_ok_and(|set| set == *prefix))
+    env::var(VARIABLE)
+        .ok()
+        .filter(|prefix| env::var(INHERITED).is_ok_and(|set| set == *prefix))
 }

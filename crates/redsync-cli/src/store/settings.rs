@@ -1,7 +1,8 @@
 //! The settings on which all clients of the same nodes must agree.
 //!
-//! Each comes from its option, else from its variable, else from an enclosing `run`, else from the file of
-//! nodes. A line of the file looks like the variable, and counts only if the nodes are from that file.
+//! Each comes from its option, else from its variable, else from an enclosing `run`, else from the
+//! file of nodes. A line of the file looks like the variable, and counts only if the nodes are from
+//! that file.
 
 use std::time::Duration;
 
@@ -64,8 +65,14 @@ impl Settings {
             max_expiry: given.max_expiry,
             confirm_grants: None,
         };
-        for (name, _) in own.in_words().into_iter().filter(|(_, value)| value.is_none()) {
-            let Some(value) = variables::read(name) else { continue };
+        for (name, _) in own
+            .in_words()
+            .into_iter()
+            .filter(|(_, value)| value.is_none())
+        {
+            let Some(value) = variables::read(name) else {
+                continue;
+            };
             own.set(name, &value).map_err(|reason| {
                 Failure::usage(match name {
                     MAX_EXPIRY => format!("{name}: {reason}"),
@@ -108,7 +115,8 @@ impl Settings {
 
     /// A client with these settings.
     pub(crate) fn builder(&self) -> Builder {
-        let mut builder = redsync::Redsync::builder().prefix(self.prefix.as_deref().unwrap_or_default());
+        let mut builder =
+            redsync::Redsync::builder().prefix(self.prefix.as_deref().unwrap_or_default());
         if let Some(guard) = self.restart_guard {
             builder = builder.restart_guard(guard);
         }
@@ -121,10 +129,16 @@ impl Settings {
         builder
     }
 
-    /// `settings: REDSYNC_PREFIX="prod:"`, if the file of `nodes` has any. The user may not know of those.
+    /// `settings: REDSYNC_PREFIX="prod:"`, if the file of `nodes` has any. The user may not know of
+    /// those.
     pub(crate) fn summary(&self, nodes: &Nodes) -> Option<String> {
-        let Nodes::Urls(_, Source::File(file)) = nodes else { return None };
-        let set = self.in_words().into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+        let Nodes::Urls(_, Source::File(file)) = nodes else {
+            return None;
+        };
+        let set = self
+            .in_words()
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
         (file.settings != Self::default())
             .then(|| format!("settings: {}", set.collect::<Vec<_>>().join(", ")))
     }
@@ -133,24 +147,37 @@ impl Settings {
     fn in_words(&self) -> [(&'static str, Option<String>); 4] {
         let switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
         [
-            (prefix::VARIABLE, self.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
+            (
+                prefix::VARIABLE,
+                self.prefix.as_ref().map(|prefix| format!("{prefix:?}")),
+            ),
             (RESTART_GUARD, self.restart_guard.map(switch)),
-            (MAX_EXPIRY, self.max_expiry.map(|expiry| format!("{expiry:?}"))),
+            (
+                MAX_EXPIRY,
+                self.max_expiry.map(|expiry| format!("{expiry:?}")),
+            ),
             (CONFIRM_GRANTS, self.confirm_grants.map(switch)),
         ]
     }
 
     fn warn_of_differences(&self, file: &NodesFile, why: &str, report: &Report) {
         let path = file.path.display();
-        for ((name, own), (_, agreed)) in self.in_words().into_iter().zip(file.settings.in_words()) {
-            let Some(agreed) = agreed.filter(|agreed| own.as_deref().unwrap_or("\"\"") != agreed) else {
+        for ((name, own), (_, agreed)) in self.in_words().into_iter().zip(file.settings.in_words())
+        {
+            let Some(agreed) = agreed.filter(|agreed| own.as_deref().unwrap_or("\"\"") != agreed)
+            else {
                 continue;
             };
             let own = own.unwrap_or_else(|| "the default".to_owned());
             let message = format!(
                 "{path} has {name}={agreed}, but this call uses {own}, so it may hold a lock beside other callers{why}"
             );
-            risks::report("overridden", &message, std::slice::from_ref(&message), report);
+            risks::report(
+                "overridden",
+                &message,
+                std::slice::from_ref(&message),
+                report,
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
 //! What differs between systems. Both modules have the same items.
 //!
 //! `linux` reads /proc, inherits orphans, and has the kernel signal the command at redsync's death.
-//! `portable` serves macOS and every other Unix, which offer none of that. `scripts/as-mac` tests it on
-//! Linux.
+//! `portable` serves macOS and every other Unix, which offer none of that. `scripts/as-mac` tests
+//! it on Linux.
 
 #[cfg(all(target_os = "linux", not(as_mac)))]
 mod linux;

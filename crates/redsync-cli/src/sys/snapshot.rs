@@ -10,7 +10,8 @@ pub(crate) struct Process {
     /// `None` if the parent is in another PID namespace, or if the system hides it.
     pub(crate) parent: Option<Pid>,
     pub(crate) group: Option<Pid>,
-    /// The start time, in the system's own unit. It distinguishes processes that have had the same pid.
+    /// The start time, in the system's own unit. It distinguishes processes that have had the same
+    /// pid.
     pub(crate) started: u64,
 }
 

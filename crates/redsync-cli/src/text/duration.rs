@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::text::lease_text::bare;
 
-/// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is ambiguous.
-/// Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
+/// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is
+/// ambiguous. Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     match parse_or_zero(text)? {
         Duration::ZERO => Err("zero is not allowed; the minimum is 1ms".into()),
@@ -38,7 +38,9 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
         let number_end = rest.find(|c: char| !is_of_number(c)).unwrap_or(rest.len());
         let (number, after) = rest.split_at(number_end);
         let after = after.trim_start();
-        let unit_end = after.find(|c: char| is_of_number(c) || c.is_whitespace()).unwrap_or(after.len());
+        let unit_end = after
+            .find(|c: char| is_of_number(c) || c.is_whitespace())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
         if number.is_empty() {
             return Err(format!("{rest:?} does not begin with a number; {SPELLING}"));
@@ -49,7 +51,11 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
             ));
         }
         // `M` may mean months, as in systemd.
-        let unit = if unit == "M" { unit.to_owned() } else { unit.to_ascii_lowercase() };
+        let unit = if unit == "M" {
+            unit.to_owned()
+        } else {
+            unit.to_ascii_lowercase()
+        };
         let nanos = match unit.as_str() {
             "ms" => 1_000_000,
             "s" => 1_000_000_000,
@@ -67,10 +73,12 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
             return Err(format!("the units are not in descending order; {SPELLING}"));
         }
         last_unit = nanos;
-        let part =
-            times(number, nanos).ok_or_else(|| format!("{number:?} is not a valid number; {SPELLING}"))?;
+        let part = times(number, nanos)
+            .ok_or_else(|| format!("{number:?} is not a valid number; {SPELLING}"))?;
         // The sum has the same limit as a single number: it must fit into 64 bits of nanoseconds.
-        let sum = total.checked_add(part).filter(|sum| u64::try_from(sum.as_nanos()).is_ok());
+        let sum = total
+            .checked_add(part)
+            .filter(|sum| u64::try_from(sum.as_nanos()).is_ok());
         total = sum.ok_or_else(|| format!("the duration is too long; {SPELLING}"))?;
         rest = after.trim_start();
     }
@@ -90,8 +98,16 @@ const SPELLING: &str = "write 500ms, 8s, 1.5s, 10m, 1h or 1m30s";
 /// Multiplies a decimal number by a unit in nanoseconds. Ignores digits beyond the nanosecond.
 fn times(number: &str, nanos: u64) -> Option<Duration> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let whole: u64 = if whole.is_empty() && !fraction.is_empty() { 0 } else { whole.parse().ok()? };
-    let digits: String = fraction.chars().chain(std::iter::repeat('0')).take(9).collect();
+    let whole: u64 = if whole.is_empty() && !fraction.is_empty() {
+        0
+    } else {
+        whole.parse().ok()?
+    };
+    let digits: String = fraction
+        .chars()
+        .chain(std::iter::repeat('0'))
+        .take(9)
+        .collect();
     let billionths: u64 = if fraction.bytes().all(|b| b.is_ascii_digit()) {
         digits.parse().ok()?
     } else {
@@ -120,17 +136,35 @@ mod tests {
         assert_eq!(millis("1h2m3s4ms"), Ok(3_723_004));
         assert_eq!(parse("0.5ms"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_or_zero("0s"), Ok(Duration::ZERO));
-        for text in ["90 s", "90S", " 1m 30s ", "1 m 30 s", "1m30S", "９０ｓ", "90\u{a0}s", "0.025H"] {
+        for text in [
+            "90 s",
+            "90S",
+            " 1m 30s ",
+            "1 m 30 s",
+            "1m30S",
+            "９０ｓ",
+            "90\u{a0}s",
+            "0.025H",
+        ] {
             assert_eq!(millis(text), Ok(90_000), "{text:?}");
         }
     }
 
     #[test]
     fn a_wait_may_be_bare_seconds() {
-        for (text, millis) in
-            [("5", 5_000), (".5", 500), ("0", 0), ("2.", 2_000), (" 1.5\r", 1_500), ("1m", 60_000)]
-        {
-            assert_eq!(parse_wait(text), Ok(Duration::from_millis(millis)), "{text:?}");
+        for (text, millis) in [
+            ("5", 5_000),
+            (".5", 500),
+            ("0", 0),
+            ("2.", 2_000),
+            (" 1.5\r", 1_500),
+            ("1m", 60_000),
+        ] {
+            assert_eq!(
+                parse_wait(text),
+                Ok(Duration::from_millis(millis)),
+                "{text:?}"
+            );
         }
         for text in ["", ".", "1.2.3", "1m30", "-1", "1,5"] {
             assert!(parse_wait(text).is_err(), "{text:?}");
@@ -148,8 +182,22 @@ mod tests {
         assert!(refused("30s1m").contains("order"));
         assert!(refused("1s1s").contains("order"));
         assert!(refused("5124095h214748365ms").contains("too long"));
-        for text in ["", "s", "-1s", "1.2.3s", ".s", "1,5s", "99999999999999999999h", "9999999999h", "8M"] {
-            assert!(refused(text).contains("write 500ms"), "{text:?}: {}", refused(text));
+        for text in [
+            "",
+            "s",
+            "-1s",
+            "1.2.3s",
+            ".s",
+            "1,5s",
+            "99999999999999999999h",
+            "9999999999h",
+            "8M",
+        ] {
+            assert!(
+                refused(text).contains("write 500ms"),
+                "{text:?}: {}",
+                refused(text)
+            );
         }
     }
 }

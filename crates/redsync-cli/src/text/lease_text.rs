@@ -1,5 +1,5 @@
-//! Extracts the lease from the line that `lock` prints, also after a shell or an editor has added quotes,
-//! wrapped it in other text, or changed its encoding.
+//! Extracts the lease from the line that `lock` prints, also after a shell or an editor has added
+//! quotes, wrapped it in other text, or changed its encoding.
 
 use std::io::{self, BufRead, Read};
 use std::path::Path;
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::report::Failure;
 
-/// Parses the lease in the argument, or on stdin. Accepts the line that `lock` prints, with or without
-/// `--json`.
+/// Parses the lease in the argument, or on stdin. Accepts the line that `lock` prints, with or
+/// without `--json`.
 pub(crate) fn read(given: &str) -> Result<Lease, Failure> {
     if bare(given).is_empty() {
         return Err(Failure::usage(
@@ -26,12 +26,15 @@ pub(crate) fn read(given: &str) -> Result<Lease, Failure> {
     }
     let text = from_stdin()?;
     match bare(&text).is_empty() {
-        true => Err(Failure::usage("there is no lease on stdin; did `redsync lock` fail?")),
+        true => Err(Failure::usage(
+            "there is no lease on stdin; did `redsync lock` fail?",
+        )),
         false => lease_in(&text),
     }
 }
 
-/// Parses text with one lease: the line of `lock`, as text or as JSON, or something like `LEASE="…"`.
+/// Parses text with one lease: the line of `lock`, as text or as JSON, or something like
+/// `LEASE="…"`.
 pub(crate) fn lease_in(text: &str) -> Result<Lease, Failure> {
     let text = bare(text);
     if text.starts_with('{') {
@@ -41,33 +44,39 @@ pub(crate) fn lease_in(text: &str) -> Result<Lease, Failure> {
         Ok(lease) => return Ok(lease),
         Err(invalid) => Failure::from(invalid),
     };
-    let mut leases =
-        text.split(is_border).filter_map(|word| word.get(word.find(Lease::PREFIX)?..)?.parse::<Lease>().ok());
+    let mut leases = text
+        .split(is_border)
+        .filter_map(|word| word.get(word.find(Lease::PREFIX)?..)?.parse::<Lease>().ok());
     match (leases.next(), leases.next()) {
         (Some(lease), None) => Ok(lease),
-        (Some(_), Some(_)) => Err(Failure::usage("there are several leases; pass one at a time")),
+        (Some(_), Some(_)) => Err(Failure::usage(
+            "there are several leases; pass one at a time",
+        )),
         (None, _) => Err(refused),
     }
 }
 
 fn in_json(text: &str) -> Result<Lease, Failure> {
-    let object: Value = serde_json::from_str(text)
-        .map_err(|error| Failure::usage(format!("the text with the lease is not a JSON object: {error}")))?;
+    let object: Value = serde_json::from_str(text).map_err(|error| {
+        Failure::usage(format!(
+            "the text with the lease is not a JSON object: {error}"
+        ))
+    })?;
     match object.get("lease").and_then(Value::as_str) {
         Some(lease) => Ok(lease.parse()?),
         None => Err(Failure::usage("the JSON object has no \"lease\"")),
     }
 }
 
-/// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for the end of
-/// stdin.
+/// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for
+/// the end of stdin.
 fn from_stdin() -> Result<String, Failure> {
     let mut stdin = io::stdin().lock().take(MAX_BYTES + 1);
     let mut bytes = Vec::new();
     loop {
         let read = stdin.read_until(b'\n', &mut bytes);
-        let length =
-            read.map_err(|error| Failure::usage(format!("cannot read a lease from stdin: {error}")))?;
+        let length = read
+            .map_err(|error| Failure::usage(format!("cannot read a lease from stdin: {error}")))?;
         if bytes.len() as u64 > MAX_BYTES {
             return Err(Failure::usage(format!(
                 "the text on stdin is longer than {} KiB, so it is not a lease; pass the line that `redsync lock` printed",

@@ -1,5 +1,5 @@
-//! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a line of
-//! its own.
+//! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a
+//! line of its own.
 
 /// `message` with only the start of each long word and each long quotation.
 pub(crate) fn shortened(message: &str) -> String {
@@ -10,11 +10,18 @@ pub(crate) fn shortened(message: &str) -> String {
             text.push('"');
         }
     }
-    // The message is still too long if it has unquoted input with blanks. Cuts out the middle, because the
-    // remedy is at the end.
-    match (text.char_indices().nth(MESSAGE), text.char_indices().nth_back(MESSAGE / 4)) {
+    // The message is still too long if it has unquoted input with blanks. Cuts out the middle,
+    // because the remedy is at the end.
+    match (
+        text.char_indices().nth(MESSAGE),
+        text.char_indices().nth_back(MESSAGE / 4),
+    ) {
         (Some(_), Some((end, _))) => {
-            format!("{}… {}", text.chars().take(MESSAGE / 2).collect::<String>(), &text[end..])
+            format!(
+                "{}… {}",
+                text.chars().take(MESSAGE / 2).collect::<String>(),
+                &text[end..]
+            )
         }
         _ => text,
     }
@@ -34,13 +41,19 @@ pub(crate) fn is_long(input: &str) -> bool {
 
 /// Splits `message` into its cause and its remedy.
 ///
-/// All messages, also the library's, have the form "cause; remedy", and the remedy begins with a verb.
+/// All messages, also the library's, have the form "cause; remedy", and the remedy begins with a
+/// verb.
 pub(crate) fn cause_and_remedy(message: &str) -> (&str, Option<&str>) {
     let mut at = 0;
     for piece in pieces(message) {
         at += piece.len();
-        let rest = message[at..].strip_prefix(' ').filter(|_| piece.ends_with(';'));
-        if rest.and_then(|rest| rest.split([' ', ':']).next()).is_some_and(|word| VERBS.contains(&word)) {
+        let rest = message[at..]
+            .strip_prefix(' ')
+            .filter(|_| piece.ends_with(';'));
+        if rest
+            .and_then(|rest| rest.split([' ', ':']).next())
+            .is_some_and(|word| VERBS.contains(&word))
+        {
             return (&message[..at - 1], rest);
         }
     }
@@ -73,12 +86,13 @@ fn end_of_quotation(text: &str) -> Option<usize> {
 
 /// The words with which a remedy begins.
 const VERBS: &[&str] = &[
-    "add", "ask", "check", "choose", "convert", "correct", "create", "delete", "divide", "give", "install",
-    "list", "make", "name", "pass", "permit", "put", "raise", "release", "remove", "repeat", "run", "set",
-    "start", "to", "unset", "use", "wait", "write",
+    "add", "ask", "check", "choose", "convert", "correct", "create", "delete", "divide", "give",
+    "install", "list", "make", "name", "pass", "permit", "put", "raise", "release", "remove",
+    "repeat", "run", "set", "start", "to", "unset", "use", "wait", "write",
 ];
 
-/// In characters: the longest word or quotation, what remains of a longer one, and the longest message.
+/// In characters: the longest word or quotation, what remains of a longer one, and the longest
+/// message.
 const LONG: usize = 256;
 const START: usize = 60;
 const MESSAGE: usize = 2_000;
@@ -93,8 +107,16 @@ mod tests {
             cause_and_remedy("it is empty; write 8s; use 9s"),
             ("it is empty", Some("write 8s; use 9s"))
         );
-        assert_eq!(cause_and_remedy(r#"lock "a"; add: +get"#), (r#"lock "a""#, Some("add: +get")));
-        for whole in [r#"lock "a\"; use b" is taken"#, "it has 2000 bytes; the most is 1024", "a;", "é; "] {
+        assert_eq!(
+            cause_and_remedy(r#"lock "a"; add: +get"#),
+            (r#"lock "a""#, Some("add: +get"))
+        );
+        for whole in [
+            r#"lock "a\"; use b" is taken"#,
+            "it has 2000 bytes; the most is 1024",
+            "a;",
+            "é; ",
+        ] {
             assert_eq!(cause_and_remedy(whole), (whole, None));
         }
     }
@@ -103,9 +125,15 @@ mod tests {
     fn only_the_start_of_long_input_remains() {
         for input in ["é".repeat(9_000), "a b".repeat(9_000), "\"\\".repeat(9_000)] {
             let quoted = shortened(&format!("{input:?} is no unit; write 8s"));
-            assert!(quoted.chars().count() < 100 && quoted.ends_with("…\" is no unit; write 8s"), "{quoted}");
+            assert!(
+                quoted.chars().count() < 100 && quoted.ends_with("…\" is no unit; write 8s"),
+                "{quoted}"
+            );
             let bare = shortened(&format!("cannot read {input} here; write 8s"));
-            assert!(bare.chars().count() < MESSAGE && bare.ends_with("here; write 8s"), "{bare}");
+            assert!(
+                bare.chars().count() < MESSAGE && bare.ends_with("here; write 8s"),
+                "{bare}"
+            );
         }
         let short = r#"lock "a  b" is held by it's "x"#;
         assert_eq!(shortened(short), short);

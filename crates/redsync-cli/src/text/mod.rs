@@ -1,5 +1,5 @@
-//! Text from and for people: tolerant parsers for what they type and paste, and the formatting of names and
-//! messages.
+//! Text from and for people: tolerant parsers for what they type and paste, and the formatting of
+//! names and messages.
 
 pub(crate) mod duration;
 pub(crate) mod lease_text;

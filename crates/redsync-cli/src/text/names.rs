@@ -7,11 +7,15 @@ use redsync::Lease;
 use crate::report::Report;
 use crate::text::lease_text::bare;
 
-/// `name` in a form that can be pasted into a command: quoted for a shell if stdout is a terminal, and
-/// otherwise unchanged. A name with invisible characters is always quoted, because it could break the line or
-/// change the terminal.
+/// `name` in a form that can be pasted into a command: quoted for a shell if stdout is a terminal,
+/// and otherwise unchanged. A name with invisible characters is always quoted, because it could
+/// break the line or change the terminal.
 pub(crate) fn shown(name: &str) -> String {
-    if name.chars().any(is_hidden) || io::stdout().is_terminal() { for_shell(name) } else { name.to_owned() }
+    if name.chars().any(is_hidden) || io::stdout().is_terminal() {
+        for_shell(name)
+    } else {
+        name.to_owned()
+    }
 }
 
 /// `text` as one word of a shell. Every name and path in a suggested command goes through this.
@@ -27,7 +31,9 @@ fn quoted(name: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+,".contains(c);
     match () {
         () if !name.is_empty() && name.chars().all(is_plain) => name.to_owned(),
-        () if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) => format!("\"{name}\""),
+        () if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) => {
+            format!("\"{name}\"")
+        }
         () => format!("'{}'", name.replace('\'', r"'\''")),
     }
 }
@@ -35,7 +41,11 @@ fn quoted(name: &str) -> String {
 /// True if a terminal does not show `c` as a character of its own.
 fn is_hidden(c: char) -> bool {
     // `escape_debug` leaves accents as they are, except at the beginning.
-    if c.is_ascii() { c.is_control() } else { format!("a{c}").escape_debug().count() > 2 }
+    if c.is_ascii() {
+        c.is_control()
+    } else {
+        format!("a{c}").escape_debug().count() > 2
+    }
 }
 
 /// `c` within `$'…'`.
@@ -45,7 +55,11 @@ fn escaped(c: char) -> String {
         // A shell without `$'…'` would end the quotation at `\'`.
         '\'' => r"\047".to_owned(),
         '\n' | '\r' | '\t' => c.escape_default().to_string(),
-        c if is_hidden(c) => c.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect(),
+        c if is_hidden(c) => c
+            .to_string()
+            .bytes()
+            .map(|byte| format!("\\{byte:03o}"))
+            .collect(),
         c => c.to_string(),
     }
 }
@@ -61,8 +75,9 @@ pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
             );
             report.note("lease_as_name", &message);
         } else if meant != *name && !meant.is_empty() {
-            let message =
-                format!("lock {name:?} is not lock {meant:?}: blanks and quotes are part of a name");
+            let message = format!(
+                "lock {name:?} is not lock {meant:?}: blanks and quotes are part of a name"
+            );
             report.if_interactive().note("unusual_name", &message);
         }
     }
@@ -104,7 +119,12 @@ mod tests {
     #[test]
     fn hidden_characters_are_shown_in_a_form_that_a_shell_reads() {
         assert_eq!(shown("a\tb\r\n"), r"$'a\tb\r\n'");
-        for name in ["\u{1b}[31mred\r\n", "it's\t\\", "\u{202e}x\u{feff}7", "é\u{7}"] {
+        for name in [
+            "\u{1b}[31mred\r\n",
+            "it's\t\\",
+            "\u{202e}x\u{feff}7",
+            "é\u{7}",
+        ] {
             let script = format!("printf %s {}", shown(name));
             assert!(!script.chars().any(char::is_control), "{script}");
             let output = Command::new("bash").args(["-c", &script]).output().unwrap();

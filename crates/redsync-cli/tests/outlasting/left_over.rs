@@ -1,4 +1,5 @@
-//! Which of the processes that a command leaves behind keep its lock: its work does, its daemons do not.
+//! Which of the processes that a command leaves behind keep its lock: its work does, its daemons do
+//! not.
 
 use std::fs;
 use std::thread::sleep;
@@ -19,11 +20,17 @@ const NOHUP: &str = "nohup sh -c 'echo $$ > worker; until [ -e done ] || [ ! -e 
 const CTRL_C: &str = "\u{3}";
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: finds daemons among its orphans")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: finds daemons among its orphans"
+)]
 fn a_daemon_survives_the_interrupt_key_and_a_hang_up_without_the_lock() {
-    for (option, is_key) in
-        [("", true), ("", false), ("--signal-command-only", true), ("outer $redsync run", true)]
-    {
+    for (option, is_key) in [
+        ("", true),
+        ("", false),
+        ("--signal-command-only", true),
+        ("outer $redsync run", true),
+    ] {
         let machine = Machine::new();
         let script = format!("{DAEMON}; setsid sh -c 'echo $$ > worker; exec sleep 60'; :");
         let mut terminal = at_terminal(&machine, &format!("run {option}"), &script);
@@ -36,33 +43,58 @@ fn a_daemon_survives_the_interrupt_key_and_a_hang_up_without_the_lock() {
         }
 
         assert_eq!(terminal.exit_code(), Some(if is_key { 130 } else { 129 }));
-        assert_eq!((is_alive(&daemon), is_alive(&worker), is_held(&machine)), (true, false, false));
+        assert_eq!(
+            (is_alive(&daemon), is_alive(&worker), is_held(&machine)),
+            (true, false, false)
+        );
         send(&daemon, Signal::KILL);
     }
 }
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: finds daemons among its orphans")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: finds daemons among its orphans"
+)]
 fn a_daemon_survives_a_crash_of_the_command_without_the_lock() {
     let machine = Machine::new();
-    let running = machine.start_sh("-q job", &format!("{DAEMON}; echo $$ > command; exec sleep 60"));
+    let running = machine.start_sh(
+        "-q job",
+        &format!("{DAEMON}; echo $$ > command; exec sleep 60"),
+    );
     let daemon = settled_daemon(&machine);
 
     send(&machine.wait_for_file("command"), Signal::KILL);
 
     let outcome = running.outcome();
-    assert_eq!((outcome.code, is_alive(&daemon), is_held(&machine)), (Some(137), true, false), "{outcome}");
+    assert_eq!(
+        (outcome.code, is_alive(&daemon), is_held(&machine)),
+        (Some(137), true, false),
+        "{outcome}"
+    );
     send(&daemon, Signal::KILL);
 }
 
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: inherits its orphans")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: inherits its orphans"
+)]
 fn a_daemon_ends_with_sigterm_with_a_hang_up_without_a_terminal_and_with_its_leader() {
-    for (subcommand, signal) in [("run", Signal::TERM), ("run", Signal::HUP), ("lead --once", Signal::KILL)] {
+    for (subcommand, signal) in [
+        ("run", Signal::TERM),
+        ("run", Signal::HUP),
+        ("lead --once", Signal::KILL),
+    ] {
         let machine = Machine::new();
-        fs::write(machine.path("job"), format!("{DAEMON}; echo $$ > command; exec sleep 60")).unwrap();
-        let running =
-            Running::start(&mut machine.shell(&format!("exec setsid $redsync {subcommand} job sh job")));
+        fs::write(
+            machine.path("job"),
+            format!("{DAEMON}; echo $$ > command; exec sleep 60"),
+        )
+        .unwrap();
+        let running = Running::start(
+            &mut machine.shell(&format!("exec setsid $redsync {subcommand} job sh job")),
+        );
         let daemon = settled_daemon(&machine);
 
         match signal {
@@ -77,18 +109,29 @@ fn a_daemon_ends_with_sigterm_with_a_hang_up_without_a_terminal_and_with_its_lea
 
 /// The script outlives the signal by two seconds, but the parent of its worker does not.
 #[test]
-#[cfg_attr(any(as_mac, not(target_os = "linux")), ignore = "needs Linux: inherits its orphans")]
+#[cfg_attr(
+    any(as_mac, not(target_os = "linux")),
+    ignore = "needs Linux: inherits its orphans"
+)]
 fn a_process_that_a_signal_has_made_an_orphan_is_no_daemon() {
     let step = "env --default-signal sh -c 'setsid sh work & wait'";
     for (script, is_key) in [
-        (format!("trap : INT; sleep 1; {step}; sleep 2; exit 3"), true),
+        (
+            format!("trap : INT; sleep 1; {step}; sleep 2; exit 3"),
+            true,
+        ),
         // As system(3) does.
-        (format!("trap '' INT; sleep 1; {step}; sleep 2; trap - INT; kill -INT $$"), true),
-        (format!("trap : TERM; echo $$ > group; {step}; sleep 2; trap - TERM; kill $$"), false),
+        (
+            format!("trap '' INT; sleep 1; {step}; sleep 2; trap - INT; kill -INT $$"),
+            true,
+        ),
+        (
+            format!("trap : TERM; echo $$ > group; {step}; sleep 2; trap - TERM; kill $$"),
+            false,
+        ),
     ] {
         let machine = Machine::new();
-        let worker =
-            "trap '' INT TERM; echo $$ > worker; until [ -e done ] || [ ! -e worker ]; do sleep 0.05; done";
+        let worker = "trap '' INT TERM; echo $$ > worker; until [ -e done ] || [ ! -e worker ]; do sleep 0.05; done";
         fs::write(machine.path("work"), worker).unwrap();
         let mut terminal = at_terminal(&machine, "run", &script);
         let worker = machine.wait_for_file("worker");
@@ -96,7 +139,13 @@ fn a_process_that_a_signal_has_made_an_orphan_is_no_daemon() {
         if is_key {
             terminal.press(CTRL_C);
         } else {
-            assert!(machine.shell("kill -TERM -$(cat group)").status().unwrap().success());
+            assert!(
+                machine
+                    .shell("kill -TERM -$(cat group)")
+                    .status()
+                    .unwrap()
+                    .success()
+            );
         }
 
         terminal.wait_for(&format!("(pid {worker})"));
@@ -154,22 +203,34 @@ fn the_rest_is_named_under_quiet_and_without_a_terminal_and_sigint_does_not_esca
 
     for count in 1..=3 {
         running.signal(Signal::INT);
-        wait_until("it gets SIGINT", SOON, || machine.read("interrupts").len() == count);
-        wait_until("it is named", SOON, || running.stderr().contains(&format!("sh (pid {worker})")));
+        wait_until("it gets SIGINT", SOON, || {
+            machine.read("interrupts").len() == count
+        });
+        wait_until("it is named", SOON, || {
+            running.stderr().contains(&format!("sh (pid {worker})"))
+        });
     }
 
     fs::write(machine.path("done"), "").unwrap();
     let outcome = running.outcome();
-    assert_eq!((outcome.code, outcome.stderr.lines().count()), (Some(130), 1), "{outcome}");
+    assert_eq!(
+        (outcome.code, outcome.stderr.lines().count()),
+        (Some(130), 1),
+        "{outcome}"
+    );
 }
 
 /// redsync leads the terminal's session, so it gets a hang-up first.
 fn at_terminal(machine: &Machine, subcommand: &str, script: &str) -> Terminal {
     fs::write(machine.path("job"), script).unwrap();
-    Terminal::start(machine, &format!("exec $redsync {subcommand} -q job sh job"))
+    Terminal::start(
+        machine,
+        &format!("exec $redsync {subcommand} -q job sh job"),
+    )
 }
 
-/// Waits until the process of [`DAEMON`] counts as a daemon. That takes a second, and no event marks it.
+/// Waits until the process of [`DAEMON`] counts as a daemon. That takes a second, and no event
+/// marks it.
 fn settled_daemon(machine: &Machine) -> String {
     let daemon = machine.wait_for_file("daemon");
     // In steps, so that a stall of the machine lengthens the wait as it delays redsync's looks.

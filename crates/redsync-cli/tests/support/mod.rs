@@ -29,23 +29,39 @@ pub(crate) struct Machine {
 impl Machine {
     /// Uses the local store.
     pub(crate) fn new() -> Self {
-        Self { directory: TempDir::new().unwrap(), nodes: String::new(), restart_guard: "off" }
+        Self {
+            directory: TempDir::new().unwrap(),
+            nodes: String::new(),
+            restart_guard: "off",
+        }
     }
 
     /// Uses these servers as nodes.
     pub(crate) fn with_nodes(servers: impl IntoIterator<Item = impl Borrow<RedisServer>>) -> Self {
-        let urls: Vec<String> = servers.into_iter().map(|server| server.borrow().url()).collect();
-        Self { nodes: urls.join(","), ..Self::new() }
+        let urls: Vec<String> = servers
+            .into_iter()
+            .map(|server| server.borrow().url())
+            .collect();
+        Self {
+            nodes: urls.join(","),
+            ..Self::new()
+        }
     }
 
     /// Uses these URLs as nodes.
     pub(crate) fn with_urls(urls: &str) -> Self {
-        Self { nodes: urls.to_owned(), ..Self::new() }
+        Self {
+            nodes: urls.to_owned(),
+            ..Self::new()
+        }
     }
 
     /// Keeps redsync's default for the restart guard.
     pub(crate) fn with_restart_guard(self) -> Self {
-        Self { restart_guard: "", ..self }
+        Self {
+            restart_guard: "",
+            ..self
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -59,12 +75,17 @@ impl Machine {
     /// Waits until a command has written a line to a file, and returns it.
     #[track_caller]
     pub(crate) fn wait_for_file(&self, name: &str) -> String {
-        wait_until(&format!("{name} is written"), SOON, || self.read(name).ends_with('\n'));
+        wait_until(&format!("{name} is written"), SOON, || {
+            self.read(name).ends_with('\n')
+        });
         self.read(name).trim().to_owned()
     }
 
     /// Prepares the command. It runs in the test's directory.
-    pub(crate) fn command<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
+    pub(crate) fn command<A: AsRef<OsStr>>(
+        &self,
+        arguments: impl IntoIterator<Item = A>,
+    ) -> Command {
         let mut command = self.environment();
         command.arg(env!("CARGO_BIN_EXE_redsync")).args(arguments);
         command
@@ -73,12 +94,15 @@ impl Machine {
     /// Prepares a shell script, in which `$redsync` is the command.
     pub(crate) fn shell(&self, script: &str) -> Command {
         let mut command = self.environment();
-        command.args(["sh", "-c", script]).env("redsync", env!("CARGO_BIN_EXE_redsync"));
+        command
+            .args(["sh", "-c", script])
+            .env("redsync", env!("CARGO_BIN_EXE_redsync"));
         command
     }
 
     fn environment(&self) -> Command {
-        // A test runner in the background (`&`) ignores INT and QUIT, and its children would inherit that.
+        // A test runner in the background (`&`) ignores INT and QUIT, and its children would
+        // inherit that.
         let mut command = Command::new("env");
         command
             .arg("--default-signal=INT,QUIT,HUP,TERM,USR1,USR2,TSTP,TTIN,TTOU,CONT")
@@ -100,23 +124,36 @@ impl Machine {
     /// Creates a named pipe. A command can block on it until the test writes to it.
     pub(crate) fn fifo(&self, name: &str) -> PathBuf {
         let path = self.path(name);
-        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert!(
+            Command::new("mkfifo")
+                .arg(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
         path
     }
 
     /// Copies a program into the test's directory.
     ///
-    /// Another process writes the copy. A child that another test starts would inherit the open file, and the
-    /// kernel runs no file that is open for writing.
+    /// Another process writes the copy. A child that another test starts would inherit the open
+    /// file, and the kernel runs no file that is open for writing.
     #[track_caller]
     pub(crate) fn install(&self, from: impl AsRef<OsStr>, name: &str, mode: &str) {
-        let status = Command::new("install").args(["-m", mode]).arg(from).arg(self.path(name)).status();
+        let status = Command::new("install")
+            .args(["-m", mode])
+            .arg(from)
+            .arg(self.path(name))
+            .status();
         assert!(status.unwrap().success());
     }
 
     /// Runs the command and waits for its end.
     #[track_caller]
-    pub(crate) fn redsync<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Outcome {
+    pub(crate) fn redsync<A: AsRef<OsStr>>(
+        &self,
+        arguments: impl IntoIterator<Item = A>,
+    ) -> Outcome {
         finish(&mut self.command(arguments))
     }
 
@@ -145,8 +182,8 @@ impl Machine {
         outcome.stdout.trim().to_owned()
     }
 
-    /// Empties `servers`, and takes a lock on all of them. Repeats that, because `redsync lock` does not wait
-    /// for a slow node.
+    /// Empties `servers`, and takes a lock on all of them. Repeats that, because `redsync lock`
+    /// does not wait for a slow node.
     #[track_caller]
     pub(crate) fn lock_on_all(&self, servers: &[RedisServer], options: &str) -> String {
         let mut lease = String::new();
@@ -158,8 +195,8 @@ impl Machine {
         lease
     }
 
-    /// A limit for a command that must not wait for a hung node, which takes a second or longer. It grows
-    /// with the machine's load.
+    /// A limit for a command that must not wait for a hung node, which takes a second or longer. It
+    /// grows with the machine's load.
     #[track_caller]
     pub(crate) fn less_than_a_time_out(&self) -> Duration {
         Duration::from_millis(900) + 4 * self.redsync(["--version"]).took
@@ -178,7 +215,9 @@ impl Machine {
 pub(crate) fn run_arguments<'a>(options: &'a str, script: &'a str) -> Vec<&'a str> {
     let mut arguments = vec!["run"];
     // By default, a short expiry leaves a node too little time on a busy machine.
-    if ["--expiry 1s", "--expiry 2s", "--expiry 3s"].iter().any(|short| options.contains(short))
+    if ["--expiry 1s", "--expiry 2s", "--expiry 3s"]
+        .iter()
+        .any(|short| options.contains(short))
         && !options.contains("--timeout")
     {
         arguments.extend(["--timeout-factor", "0.25"]);
@@ -214,8 +253,17 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { status, stdout, stderr, took, .. } = self;
-        write!(f, "{status} after {took:?}\n--- stdout ---\n{stdout}\n--- stderr ---\n{stderr}")
+        let Self {
+            status,
+            stdout,
+            stderr,
+            took,
+            ..
+        } = self;
+        write!(
+            f,
+            "{status} after {took:?}\n--- stdout ---\n{stdout}\n--- stderr ---\n{stderr}"
+        )
     }
 }
 
@@ -232,8 +280,16 @@ impl Running {
         let directory = TempDir::new().unwrap();
         let file = |name| File::create(directory.path().join(name)).unwrap();
         let began = Stopwatch::start();
-        let child = command.stdout(file("stdout")).stderr(file("stderr")).spawn().unwrap();
-        Self { child: Some(child), directory, began }
+        let child = command
+            .stdout(file("stdout"))
+            .stderr(file("stderr"))
+            .spawn()
+            .unwrap();
+        Self {
+            child: Some(child),
+            directory,
+            began,
+        }
     }
 
     pub(crate) fn pid(&self) -> Pid {
@@ -315,7 +371,10 @@ impl Drop for Running {
 
 /// True if the process runs. A zombie does not.
 pub(crate) fn is_alive(pid: &str) -> bool {
-    pid.parse().ok().and_then(process_state).is_some_and(|state| !['Z', 'X'].contains(&state))
+    pid.parse()
+        .ok()
+        .and_then(process_state)
+        .is_some_and(|state| !['Z', 'X'].contains(&state))
 }
 
 /// True if the process is stopped.
@@ -323,8 +382,8 @@ pub(crate) fn is_stopped(pid: &str) -> bool {
     pid.parse().ok().and_then(process_state) == Some('T')
 }
 
-/// The keys of held locks and their queues on a server. Leaves out fence counters, which stay after a
-/// release.
+/// The keys of held locks and their queues on a server. Leaves out fence counters, which stay after
+/// a release.
 #[track_caller]
 pub(crate) fn locks_on(server: &RedisServer) -> Vec<String> {
     let mut keys = server.keys();
@@ -342,7 +401,9 @@ pub(crate) fn ended_by(outcome: &Outcome) -> Option<i32> {
 pub(crate) fn kill_outright(running: Running) {
     // The command may be faster than redsync, which tells the watchdog of it before it next sleeps.
     let pid = running.pid().as_raw_nonzero().get().unsigned_abs();
-    wait_until("redsync sleeps", SOON, || matches!(process_state(pid), Some('S' | 'I')));
+    wait_until("redsync sleeps", SOON, || {
+        matches!(process_state(pid), Some('S' | 'I'))
+    });
     running.signal(Signal::KILL);
     let outcome = running.outcome();
     assert_eq!(ended_by(&outcome), Some(9), "{outcome}");
@@ -351,7 +412,10 @@ pub(crate) fn kill_outright(running: Running) {
 /// Puts the words of this system into a message that says "ended the command".
 pub(crate) fn as_worded_here(message: &str) -> String {
     match cfg!(any(as_mac, not(target_os = "linux"))) {
-        true => message.replace("the command", "the command as far as this system shows its processes"),
+        true => message.replace(
+            "the command",
+            "the command as far as this system shows its processes",
+        ),
         false => message.to_owned(),
     }
 }

@@ -29,7 +29,10 @@ pub(crate) async fn exactly_one_of_many_concurrent_retakes_succeeds(trial: &Tria
         match caller.extend(LONG, IfFree::Retake).await? {
             Extended::Retaken => Ok(None),
             Extended::HeldByAnother(holder) => Ok(Some(holder)),
-            other => Err(Breach::answered("extend (IfFree::Retake) returns Retaken or HeldByAnother", other)),
+            other => Err(Breach::answered(
+                "extend (IfFree::Retake) returns Retaken or HeldByAnother",
+                other,
+            )),
         }
     });
     exactly_one_holds(&lock, answers.await?).await
@@ -51,7 +54,10 @@ pub(crate) async fn two_tokens_never_hold_at_the_same_time(trial: &Trial) -> Ver
                     yield_now().await;
                     holding.fetch_sub(1, Ordering::SeqCst);
                     if others > 0 {
-                        return Err(Breach::new("one holder at a time", format!("{} at once", others + 1)));
+                        return Err(Breach::new(
+                            "one holder at a time",
+                            format!("{} at once", others + 1),
+                        ));
                     }
                     caller.releases().await?;
                 }
@@ -76,14 +82,20 @@ pub(crate) async fn two_grants_never_have_the_same_fence(trial: &Trial) -> Verdi
         let (lock, client, outcomes) = (lock.clone(), trial.client(), Arc::clone(&outcomes));
         tasks.spawn(async move {
             for turn in 0..GRANTS as u64 {
-                // With one ticket for all its turns, the last task would wait for every other grant.
-                let waiter = client.waiter(&lock, "waiter", turn * TASKS + ticket).proposing(number);
+                // With one ticket for all its turns, the last task would wait for every other
+                // grant.
+                let waiter = client
+                    .waiter(&lock, "waiter", turn * TASKS + ticket)
+                    .proposing(number);
                 let fence = match waiter.enter(LONG).await?.places[..] {
                     [Placed::Granted(fence)] => fence,
                     _ => waiter.learns_its_fence(LONG).await?,
                 };
                 // Tasks append while they hold the lock, so the list has the order of the grants.
-                outcomes.lock().unwrap_or_else(PoisonError::into_inner).push(fence);
+                outcomes
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(fence);
                 waiter.owner().releases().await?;
             }
             Ok(())
@@ -96,13 +108,18 @@ pub(crate) async fn two_grants_never_have_the_same_fence(trial: &Trial) -> Verdi
     if outcomes.iter().all(Option::is_some) && outcomes.is_sorted_by(|former, next| former < next) {
         return Ok(());
     }
-    Err(Breach::answered("each holder has a larger fence than the one before", &*outcomes))
+    Err(Breach::answered(
+        "each holder has a larger fence than the one before",
+        &*outcomes,
+    ))
 }
 
 pub(crate) async fn exactly_one_of_many_concurrent_enters_is_granted(trial: &Trial) -> Verdict {
     const WAITERS: u64 = 40;
     let (lock, client) = (trial.lock(), trial.client());
-    let waiters: Vec<Waiter> = (1..=WAITERS).map(|ticket| client.waiter(&lock, "waiter", ticket)).collect();
+    let waiters: Vec<Waiter> = (1..=WAITERS)
+        .map(|ticket| client.waiter(&lock, "waiter", ticket))
+        .collect();
     let start = Arc::new(Barrier::new(waiters.len()));
     let mut tasks = JoinSet::new();
     for waiter in waiters.iter().cloned() {
@@ -119,7 +136,10 @@ pub(crate) async fn exactly_one_of_many_concurrent_enters_is_granted(trial: &Tri
         granted.extend(is_granted.then_some(waiter));
     }
     let [holder] = &granted[..] else {
-        return Err(Breach::new("exactly one is granted", format!("{} are", granted.len())));
+        return Err(Breach::new(
+            "exactly one is granted",
+            format!("{} are", granted.len()),
+        ));
     };
     let is_holder = |waiter: &Waiter| waiter.owner().token() == holder.owner().token();
     let queue: Vec<&Waiter> = waiters.iter().filter(|waiter| !is_holder(waiter)).collect();
@@ -141,7 +161,9 @@ pub(crate) async fn no_other_token_acquires_during_hand_overs(trial: &Trial) -> 
     let (lock, client) = (trial.lock(), trial.client());
     let holder = lock.owner("holder");
     let lease = holder.is_granted(LONG).await?;
-    let queue: Vec<Waiter> = (1..=WAITERS).map(|ticket| client.waiter(&lock, "waiter", ticket)).collect();
+    let queue: Vec<Waiter> = (1..=WAITERS)
+        .map(|ticket| client.waiter(&lock, "waiter", ticket))
+        .collect();
     for (waiter, position) in queue.iter().zip(1..) {
         waiter.is_queued(LONG, position, &lease).await?;
     }
@@ -203,14 +225,27 @@ where
 }
 
 async fn exactly_one_holds(lock: &Lock, outcomes: Vec<Outcome>) -> Verdict {
-    let granted: Vec<&Token> =
-        outcomes.iter().filter(|(_, holder)| holder.is_none()).map(|(token, _)| token).collect();
+    let granted: Vec<&Token> = outcomes
+        .iter()
+        .filter(|(_, holder)| holder.is_none())
+        .map(|(token, _)| token)
+        .collect();
     let [winner] = granted[..] else {
-        return Err(Breach::new("exactly one is granted", format!("{} are", granted.len())));
+        return Err(Breach::new(
+            "exactly one is granted",
+            format!("{} are", granted.len()),
+        ));
     };
-    for holder in outcomes.iter().filter_map(|(_, holder)| holder.as_ref()).chain(&lock.inspect().await?) {
+    for holder in outcomes
+        .iter()
+        .filter_map(|(_, holder)| holder.as_ref())
+        .chain(&lock.inspect().await?)
+    {
         if holder.token() != winner.as_str() {
-            return Err(Breach::answered(format!("every other answer names the token {winner:?}"), holder));
+            return Err(Breach::answered(
+                format!("every other answer names the token {winner:?}"),
+                holder,
+            ));
         }
     }
     Ok(())

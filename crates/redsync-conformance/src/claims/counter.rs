@@ -6,8 +6,8 @@ use redsync::node::{Acquired, Applied, Extended, IfFree, Placed, Released, Succe
 use tokio::time::sleep;
 
 use crate::trial::{
-    Breach, HALF_A_SECOND, HIGHEST, LONG, Lock, Observation, RETENTION, SHORT, SHORT_OR_SLOWER, Trial,
-    Verdict, Waiter, beyond, exactly, proposal,
+    Breach, HALF_A_SECOND, HIGHEST, LONG, Lock, Observation, RETENTION, SHORT, SHORT_OR_SLOWER,
+    Trial, Verdict, Waiter, beyond, exactly, proposal,
 };
 
 pub(crate) async fn the_counter_outlives_a_release(trial: &Trial) -> Verdict {
@@ -56,7 +56,9 @@ pub(crate) async fn a_counter_is_deleted_after_its_retention(trial: &Trial) -> V
         let asked = Instant::now();
         holder.acquire(SHORT).await?;
         let answered = Instant::now();
-        if is_deleted_after_retention(&lock, retention, asked, answered).await? == Observation::Close {
+        if is_deleted_after_retention(&lock, retention, asked, answered).await?
+            == Observation::Close
+        {
             break;
         }
     }
@@ -69,14 +71,24 @@ pub(crate) async fn each_use_of_a_counter_restarts_its_retention(trial: &Trial) 
         let asked = Instant::now();
         let holders = locks.each_ref().map(|lock| lock.owner("holder"));
         for holder in &holders {
-            holder.asking_for(proposal(1, retention)).acquire(LONG).await?;
+            holder
+                .asking_for(proposal(1, retention))
+                .acquire(LONG)
+                .await?;
         }
         let [acquiring, entering, extending, releasing, retaking] =
             holders.each_ref().map(|holder| holder.proposing(1));
         acquiring.acquire(LONG).await?;
-        client.waiter_as(entering, Ticket::from_micros(10)).enter(LONG).await?;
+        client
+            .waiter_as(entering, Ticket::from_micros(10))
+            .enter(LONG)
+            .await?;
         extending.extend(LONG, IfFree::Leave).await?;
-        client.waiter(releasing.lock(), "next", 10).proposing(1).enter(LONG).await?;
+        client
+            .waiter(releasing.lock(), "next", 10)
+            .proposing(1)
+            .enter(LONG)
+            .await?;
         releasing.release().await?;
         retaking.release().await?;
         retaking.extend(LONG, IfFree::Retake).await?;
@@ -84,12 +96,22 @@ pub(crate) async fn each_use_of_a_counter_restarts_its_retention(trial: &Trial) 
             // The machine was too slow for this retention.
             continue;
         }
-        holders[0].lease(retention, asked).wait_past_its_end_in_whole_seconds().await;
-        for (lock, by) in locks.iter().zip(["acquire", "enter", "extend", "release", "retake"]) {
+        holders[0]
+            .lease(retention, asked)
+            .wait_past_its_end_in_whole_seconds()
+            .await;
+        for (lock, by) in locks
+            .iter()
+            .zip(["acquire", "enter", "extend", "release", "retake"])
+        {
             if lock.look().await?.fence.is_none() {
-                let expected =
-                    format!("a counter that was used by {by} is kept for {RETENTION:?} from then on");
-                return Err(Breach::new(expected, format!("deleted after {:?}", asked.elapsed())));
+                let expected = format!(
+                    "a counter that was used by {by} is kept for {RETENTION:?} from then on"
+                );
+                return Err(Breach::new(
+                    expected,
+                    format!("deleted after {:?}", asked.elapsed()),
+                ));
             }
         }
         break;
@@ -102,15 +124,26 @@ pub(crate) async fn the_last_requested_retention_applies(trial: &Trial) -> Verdi
     let holder = lock.owner("holder").proposing(1);
     holder.is_fenced().await?;
     let asked = Instant::now();
-    holder.asking_for(proposal(1, SHORT)).extend(SHORT, IfFree::Leave).await?;
-    is_deleted_after_retention(&lock, SHORT, asked, Instant::now()).await.map(drop)
+    holder
+        .asking_for(proposal(1, SHORT))
+        .extend(SHORT, IfFree::Leave)
+        .await?;
+    is_deleted_after_retention(&lock, SHORT, asked, Instant::now())
+        .await
+        .map(drop)
 }
 
 pub(crate) async fn fences_up_to_the_highest_are_exact(trial: &Trial) -> Verdict {
     let lock = trial.lock();
     let holder = lock.owner("holder").proposing(1);
     holder.is_fenced().await?;
-    for number in [HIGHEST / 2, HIGHEST / 2 + 1, HIGHEST - 3, HIGHEST - 2, HIGHEST - 1] {
+    for number in [
+        HIGHEST / 2,
+        HIGHEST / 2 + 1,
+        HIGHEST - 3,
+        HIGHEST - 2,
+        HIGHEST - 1,
+    ] {
         holder.proposing(number).extends_at(number).await?;
         exactly(number, holder.is_fenced().await?)?;
     }
@@ -121,7 +154,10 @@ pub(crate) async fn fences_up_to_the_highest_are_exact(trial: &Trial) -> Verdict
     let lock = trial.lock();
     let holder = lock.owner("holder").proposing(1);
     holder.is_fenced().await?;
-    holder.proposing(HIGHEST - 1).extends_at(HIGHEST - 1).await?;
+    holder
+        .proposing(HIGHEST - 1)
+        .extends_at(HIGHEST - 1)
+        .await?;
     let last = trial.client().waiter(&lock, "last", 10).proposing(1);
     last.enter(LONG).await?;
     holder.releases().await?;
@@ -140,15 +176,22 @@ pub(crate) async fn a_counter_at_its_maximum_refuses_fenced_leases(trial: &Trial
     }
     lock.is_free_without_waiters().await?;
     lock.is_counted_to(Some(HIGHEST)).await?;
-    lock.owner("plain").is_granted(LONG).await?.is_running().await
+    lock.owner("plain")
+        .is_granted(LONG)
+        .await?
+        .is_running()
+        .await
 }
 
-pub(crate) async fn a_counter_at_its_maximum_allows_hand_overs_without_fences(trial: &Trial) -> Verdict {
+pub(crate) async fn a_counter_at_its_maximum_allows_hand_overs_without_fences(
+    trial: &Trial,
+) -> Verdict {
     let lock = lock_with_counter_at_maximum(trial).await?;
     let client = trial.client();
     let holder = lock.owner("holder");
     holder.is_granted(LONG).await?;
-    let [first, second] = [10, 20].map(|ticket| client.waiter(&lock, "waiter", ticket).proposing(1));
+    let [first, second] =
+        [10, 20].map(|ticket| client.waiter(&lock, "waiter", ticket).proposing(1));
     client.enter(&[(&first, LONG), (&second, LONG)]).await?;
     let asked = Instant::now();
     holder.releases().await?;
@@ -179,9 +222,10 @@ async fn lock_with_counter_at_maximum(trial: &Trial) -> Result<Lock, Breach> {
 async fn has_no_fence(waiter: &Waiter) -> Verdict {
     match waiter.learns_its_fence(LONG).await? {
         None => receives_no_earlier_fence(waiter).await,
-        fence => {
-            Err(Breach::answered("a hand-over without a fence, because the counter is at its maximum", fence))
-        }
+        fence => Err(Breach::answered(
+            "a hand-over without a fence, because the counter is at its maximum",
+            fence,
+        )),
     }
 }
 
@@ -196,7 +240,11 @@ async fn receives_no_earlier_fence(waiter: &Waiter) -> Verdict {
         return Err(Breach::answered(without, acquired));
     }
     for number in [1, HIGHEST] {
-        let extended = waiter.owner().proposing(number).extend(LONG, IfFree::Leave).await?;
+        let extended = waiter
+            .owner()
+            .proposing(number)
+            .extend(LONG, IfFree::Leave)
+            .await?;
         if extended != Extended::Extended(None) {
             return Err(Breach::answered(without, extended));
         }
@@ -204,8 +252,8 @@ async fn receives_no_earlier_fence(waiter: &Waiter) -> Verdict {
     Ok(())
 }
 
-/// Expects that the node keeps the counter for `retention` and deletes it afterwards. The last request was
-/// sent at `asked` and answered at `answered`.
+/// Expects that the node keeps the counter for `retention` and deletes it afterwards. The last
+/// request was sent at `asked` and answered at `answered`.
 async fn is_deleted_after_retention(
     lock: &Lock,
     retention: Duration,
@@ -219,7 +267,8 @@ async fn is_deleted_after_retention(
             break;
         }
         if answered.elapsed() > retention + DELETED_WITHIN {
-            let expected = format!("a counter that is kept for {retention:?} is deleted afterwards");
+            let expected =
+                format!("a counter that is kept for {retention:?} is deleted afterwards");
             return Err(Breach::new(
                 expected,
                 format!("the counter still exists {:?} later", answered.elapsed()),
@@ -234,7 +283,10 @@ async fn is_deleted_after_retention(
     let drift = retention / 100 + Duration::from_millis(2);
     if asked.elapsed() < retention.saturating_sub(drift) {
         let expected = format!("a counter is kept for {retention:?}");
-        return Err(Breach::new(expected, format!("the counter was deleted {:?} later", asked.elapsed())));
+        return Err(Breach::new(
+            expected,
+            format!("the counter was deleted {:?} later", asked.elapsed()),
+        ));
     }
     Ok(observation)
 }

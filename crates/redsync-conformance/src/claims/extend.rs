@@ -1,16 +1,22 @@
-//! Extending: the holder renews its lease from now on. A free name is taken only on request, the lease of
-//! another token never.
+//! Extending: the holder renews its lease from now on. A free name is taken only on request, the
+//! lease of another token never.
 
 use std::time::{Duration, Instant};
 
 use redsync::node::{Extended, IfFree};
 
-use crate::trial::{Breach, LESS_LONG, LONG, LONGER, Observation, SHORT, SHORT_OR_SLOWER, Trial, Verdict};
+use crate::trial::{
+    Breach, LESS_LONG, LONG, LONGER, Observation, SHORT, SHORT_OR_SLOWER, Trial, Verdict,
+};
 
 pub(crate) async fn extend_by_the_holder_lengthens_the_lease(trial: &Trial) -> Verdict {
     let holder = trial.lock().owner("holder");
     holder.is_granted(LONG).await?;
-    holder.extends(LONGER, IfFree::Leave).await?.is_running().await?;
+    holder
+        .extends(LONGER, IfFree::Leave)
+        .await?
+        .is_running()
+        .await?;
     // The lease must outlive its former end, not only in the node's answer.
     for expiry in SHORT_OR_SLOWER {
         let holder = trial.lock().owner("holder");
@@ -32,15 +38,23 @@ pub(crate) async fn extend_by_the_holder_lengthens_the_lease(trial: &Trial) -> V
 pub(crate) async fn extend_by_the_holder_shortens_the_lease(trial: &Trial) -> Verdict {
     let holder = trial.lock().owner("holder");
     holder.is_granted(LONG).await?;
-    holder.extends(LESS_LONG, IfFree::Leave).await?.is_running().await?;
+    holder
+        .extends(LESS_LONG, IfFree::Leave)
+        .await?
+        .is_running()
+        .await?;
     holder.extends(SHORT, IfFree::Leave).await?.runs_out().await
 }
 
-pub(crate) async fn extend_by_another_token_changes_nothing_and_names_the_holder(trial: &Trial) -> Verdict {
+pub(crate) async fn extend_by_another_token_changes_nothing_and_names_the_holder(
+    trial: &Trial,
+) -> Verdict {
     let lock = trial.lock();
     let lease = lock.owner("holder").is_granted(LONG).await?;
     for expiry in [LONGER, LESS_LONG] {
-        lock.owner("other").cannot_extend(expiry, IfFree::Leave, &lease).await?;
+        lock.owner("other")
+            .cannot_extend(expiry, IfFree::Leave, &lease)
+            .await?;
         lease.is_running().await?;
     }
     Ok(())
@@ -90,14 +104,20 @@ pub(crate) async fn a_retaken_lease_ends_at_its_expiry_and_not_before(trial: &Tr
 pub(crate) async fn retake_by_the_holder_extends(trial: &Trial) -> Verdict {
     let holder = trial.lock().owner("holder");
     holder.is_granted(LONG).await?;
-    holder.extends(LONGER, IfFree::Retake).await?.is_running().await
+    holder
+        .extends(LONGER, IfFree::Retake)
+        .await?
+        .is_running()
+        .await
 }
 
 pub(crate) async fn retake_never_takes_the_lease_of_another_token(trial: &Trial) -> Verdict {
     let lock = trial.lock();
     let lease = lock.owner("holder").is_granted(LONG).await?;
     for expiry in [LONGER, LESS_LONG, Duration::from_millis(1)] {
-        lock.owner("other").cannot_extend(expiry, IfFree::Retake, &lease).await?;
+        lock.owner("other")
+            .cannot_extend(expiry, IfFree::Retake, &lease)
+            .await?;
         lease.is_running().await?;
     }
     Ok(())

@@ -15,7 +15,10 @@ pub(crate) async fn identity_is_not_empty_and_never_changes(trial: &Trial) -> Ve
     holder.releases().await?;
     for later in [second, trial.identity().await?] {
         if later != first {
-            return Err(Breach::answered(format!("the identity {first:?} again"), later));
+            return Err(Breach::answered(
+                format!("the identity {first:?} again"),
+                later,
+            ));
         }
     }
     Ok(())

@@ -13,7 +13,13 @@ pub(crate) async fn inspect_of_a_free_name_returns_no_holder(trial: &Trial) -> V
 
 pub(crate) async fn inspect_returns_the_holder_and_its_remaining_time(trial: &Trial) -> Verdict {
     for expiry in [LESS_LONG, LONG, LONGER] {
-        trial.lock().owner("holder").is_granted(expiry).await?.is_running().await?;
+        trial
+            .lock()
+            .owner("holder")
+            .is_granted(expiry)
+            .await?
+            .is_running()
+            .await?;
     }
     Ok(())
 }
@@ -27,7 +33,13 @@ pub(crate) async fn inspect_changes_nothing(trial: &Trial) -> Verdict {
         lease.is_running().await?;
     }
     // `runs_out` inspects the lock every 10 ms.
-    trial.lock().owner("holder").is_granted(SHORT).await?.runs_out().await
+    trial
+        .lock()
+        .owner("holder")
+        .is_granted(SHORT)
+        .await?
+        .runs_out()
+        .await
 }
 
 /// Enough calls that a small extension by each would show.

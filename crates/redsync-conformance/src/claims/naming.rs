@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use redsync::node::{IfFree, Ticket};
 use redsync::{LockName, Token};
 
-use crate::trial::{Client, LESS_LONG, LONG, LONGER, Owner, Push, SECOND, SHORT, Trial, Verdict, Waiter};
+use crate::trial::{
+    Client, LESS_LONG, LONG, LONGER, Owner, Push, SECOND, SHORT, Trial, Verdict, Waiter,
+};
 
 pub(crate) async fn names_of_any_characters_and_lengths_work(trial: &Trial) -> Verdict {
     for text in ODD_TEXTS {
@@ -35,13 +37,16 @@ pub(crate) async fn tokens_of_any_characters_and_lengths_work(trial: &Trial) -> 
 pub(crate) async fn similar_names_are_different_locks(trial: &Trial) -> Verdict {
     for similar in SIMILAR_TEXTS {
         let prefix = trial.fresh_prefix();
-        let owners: Vec<Owner> =
-            similar.iter().map(|text| trial.lock_named(&format!("{prefix}{text}")).owner("holder")).collect();
+        let owners: Vec<Owner> = similar
+            .iter()
+            .map(|text| trial.lock_named(&format!("{prefix}{text}")).owner("holder"))
+            .collect();
         are_independent_locks(&owners).await?;
     }
     let mut long = trial.fresh_prefix();
     fill(&mut long, "n", LockName::MAX_BYTES - 1);
-    let owners = ["", "1", "2"].map(|end| trial.lock_named(&format!("{long}{end}")).owner("holder"));
+    let owners =
+        ["", "1", "2"].map(|end| trial.lock_named(&format!("{long}{end}")).owner("holder"));
     are_independent_locks(&owners).await
 }
 
@@ -55,7 +60,11 @@ pub(crate) async fn similar_tokens_are_different_owners(trial: &Trial) -> Verdic
         for holder in similar {
             let holder = lock.owner_with(token(holder));
             let lease = holder.is_granted(LONG).await?;
-            for other in similar.iter().map(|other| token(other)).filter(|other| other != holder.token()) {
+            for other in similar
+                .iter()
+                .map(|other| token(other))
+                .filter(|other| other != holder.token())
+            {
                 let other = lock.owner_with(other);
                 other.is_refused(LONGER, &lease).await?;
                 other.cannot_extend(LONGER, IfFree::Retake, &lease).await?;
@@ -71,8 +80,12 @@ pub(crate) async fn similar_tokens_are_different_owners(trial: &Trial) -> Verdic
 pub(crate) async fn the_boundary_between_name_and_token_is_unambiguous(trial: &Trial) -> Verdict {
     for separator in ["", ":", " ", "/", "\0", "\n"] {
         let prefix = trial.fresh_prefix();
-        let long = trial.lock_named(&format!("{prefix}a{separator}b")).owner_with(token("c"));
-        let short = trial.lock_named(&format!("{prefix}a")).owner_with(token(&format!("b{separator}c")));
+        let long = trial
+            .lock_named(&format!("{prefix}a{separator}b"))
+            .owner_with(token("c"));
+        let short = trial
+            .lock_named(&format!("{prefix}a"))
+            .owner_with(token(&format!("b{separator}c")));
         are_independent_locks(&[long, short]).await?;
     }
     Ok(())
@@ -95,27 +108,33 @@ pub(crate) async fn queues_for_names_of_any_characters_and_lengths_work(trial: &
     let client = trial.client();
     for text in ODD_TEXTS {
         let name = trial.fresh_prefix() + text;
-        supports_every_request_of_a_waiter(&client.waiter(&trial.lock_named(&name), "waiter", 10)).await?;
+        supports_every_request_of_a_waiter(&client.waiter(&trial.lock_named(&name), "waiter", 10))
+            .await?;
     }
     for filler in ["n", "ñ", "名"] {
         let mut name = trial.fresh_prefix();
         fill(&mut name, filler, LockName::MAX_BYTES);
-        supports_every_request_of_a_waiter(&client.waiter(&trial.lock_named(&name), "waiter", 10)).await?;
+        supports_every_request_of_a_waiter(&client.waiter(&trial.lock_named(&name), "waiter", 10))
+            .await?;
     }
     Ok(())
 }
 
-pub(crate) async fn waiters_with_tokens_of_any_characters_and_lengths_work(trial: &Trial) -> Verdict {
+pub(crate) async fn waiters_with_tokens_of_any_characters_and_lengths_work(
+    trial: &Trial,
+) -> Verdict {
     let client = trial.client();
     for text in ODD_TEXTS {
         let owner = trial.lock().owner_with(token(text));
-        supports_every_request_of_a_waiter(&client.waiter_as(owner, Ticket::from_micros(10))).await?;
+        supports_every_request_of_a_waiter(&client.waiter_as(owner, Ticket::from_micros(10)))
+            .await?;
     }
     for filler in ["t", "ť", "字"] {
         let mut text = String::new();
         fill(&mut text, filler, Token::MAX_BYTES);
         let owner = trial.lock().owner_with(token(&text));
-        supports_every_request_of_a_waiter(&client.waiter_as(owner, Ticket::from_micros(10))).await?;
+        supports_every_request_of_a_waiter(&client.waiter_as(owner, Ticket::from_micros(10)))
+            .await?;
     }
     Ok(())
 }
@@ -130,7 +149,12 @@ pub(crate) async fn similar_names_have_different_queues(trial: &Trial) -> Verdic
     have_separate_queues(trial, &client, braced(&trial.fresh_prefix())).await?;
     let mut long = trial.fresh_prefix();
     fill(&mut long, "n", LockName::MAX_BYTES - 1);
-    have_separate_queues(trial, &client, ["", "1", "2"].iter().map(|end| format!("{long}{end}"))).await
+    have_separate_queues(
+        trial,
+        &client,
+        ["", "1", "2"].iter().map(|end| format!("{long}{end}")),
+    )
+    .await
 }
 
 pub(crate) async fn similar_tokens_have_different_places(trial: &Trial) -> Verdict {
@@ -141,7 +165,9 @@ pub(crate) async fn similar_tokens_have_different_places(trial: &Trial) -> Verdi
         let lease = holder.is_granted(LONGER).await?;
         let queue: Vec<Waiter> = (10..)
             .zip(*similar)
-            .map(|(ticket, text)| client.waiter_as(lock.owner_with(token(text)), Ticket::from_micros(ticket)))
+            .map(|(ticket, text)| {
+                client.waiter_as(lock.owner_with(token(text)), Ticket::from_micros(ticket))
+            })
             .collect();
         for (waiter, position) in queue.iter().zip(1..) {
             waiter.is_queued(LONG, position, &lease).await?;
@@ -161,13 +187,18 @@ pub(crate) async fn similar_tokens_have_different_places(trial: &Trial) -> Verdi
     Ok(())
 }
 
-pub(crate) async fn the_boundary_between_token_and_name_is_unambiguous_in_a_push(trial: &Trial) -> Verdict {
+pub(crate) async fn the_boundary_between_token_and_name_is_unambiguous_in_a_push(
+    trial: &Trial,
+) -> Verdict {
     let client = trial.client();
     for separator in ["", ":", " ", "/", "\0", "\n", "1:", "freed:"] {
         let prefix = trial.fresh_prefix();
         let [short, long] =
             [prefix.clone(), format!("{separator}{prefix}")].map(|name| trial.lock_named(&name));
-        for (lock, text) in [(&long, "token".to_owned()), (&short, format!("token{separator}"))] {
+        for (lock, text) in [
+            (&long, "token".to_owned()),
+            (&short, format!("token{separator}")),
+        ] {
             supports_every_request_of_a_waiter(
                 &client.waiter_as(lock.owner_with(token(&text)), Ticket::from_micros(10)),
             )
@@ -177,8 +208,13 @@ pub(crate) async fn the_boundary_between_token_and_name_is_unambiguous_in_a_push
     Ok(())
 }
 
-pub(crate) async fn counters_for_names_of_any_characters_and_lengths_work(trial: &Trial) -> Verdict {
-    let mut names: Vec<String> = ODD_TEXTS.iter().map(|text| trial.fresh_prefix() + text).collect();
+pub(crate) async fn counters_for_names_of_any_characters_and_lengths_work(
+    trial: &Trial,
+) -> Verdict {
+    let mut names: Vec<String> = ODD_TEXTS
+        .iter()
+        .map(|text| trial.fresh_prefix() + text)
+        .collect();
     for filler in ["n", "ñ", "名"] {
         let mut name = trial.fresh_prefix();
         fill(&mut name, filler, LockName::MAX_BYTES);
@@ -195,7 +231,11 @@ pub(crate) async fn similar_names_have_different_counters(trial: &Trial) -> Verd
     have_separate_counters(trial, braced(&trial.fresh_prefix())).await?;
     let mut long = trial.fresh_prefix();
     fill(&mut long, "n", LockName::MAX_BYTES - 1);
-    have_separate_counters(trial, ["", "1", "2"].iter().map(|end| format!("{long}{end}"))).await
+    have_separate_counters(
+        trial,
+        ["", "1", "2"].iter().map(|end| format!("{long}{end}")),
+    )
+    .await
 }
 
 /// Sends every request of a waiter, with this name and this token.
@@ -208,7 +248,11 @@ async fn supports_every_request_of_a_waiter(waiter: &Waiter) -> Verdict {
     holder.releases().await?;
     waiter.holds_after_hand_over(LONG, asked).await?;
     waiter.learns_of_its_grant(LONG).await?;
-    waiter.keeps_its_lease_on_yield(LESS_LONG).await?.is_running().await?;
+    waiter
+        .keeps_its_lease_on_yield(LESS_LONG)
+        .await?
+        .is_running()
+        .await?;
     waiter.owner().releases().await?;
     waiter.enters_and_holds(LONG).await?;
     waiter.owner().releases().await?;
@@ -217,7 +261,10 @@ async fn supports_every_request_of_a_waiter(waiter: &Waiter) -> Verdict {
     waiter.owner().leaves_the_queue().await?;
     waiter.is_queued(LONG, 1, &lease).await?;
     holder.releases_barging().await?;
-    waiter.client().receives(&Push::Freed(lock.name().clone())).await?;
+    waiter
+        .client()
+        .receives(&Push::Freed(lock.name().clone()))
+        .await?;
     waiter.owner().leaves_the_queue().await?;
     lock.is_free_without_waiters().await
 }
@@ -266,7 +313,10 @@ async fn have_separate_counters(trial: &Trial, names: impl Iterator<Item = Strin
         lock.is_counted_to(None).await?;
         let holder = lock.owner("holder").proposing(1);
         holder.is_fenced().await?;
-        holder.proposing(least + number * STEP).extends_at(least + number * STEP).await?;
+        holder
+            .proposing(least + number * STEP)
+            .extends_at(least + number * STEP)
+            .await?;
         counted.push((holder, least + number * STEP));
     }
     for (holder, fence) in &mut counted {
@@ -313,11 +363,22 @@ async fn are_independent_locks(owners: &[Owner]) -> Verdict {
     Ok(())
 }
 
-/// Returns names that differ only in their braces. A server places the keys of a lock by its hash tag.
+/// Returns names that differ only in their braces. A server places the keys of a lock by its hash
+/// tag.
 fn braced(name: &str) -> impl Iterator<Item = String> {
-    ["{name}", "name", "{{name}}", "{name}}", "{}name", "{}{name}", "name{}", "{name}line", "}name{"]
-        .map(|text| text.replace("name", name))
-        .into_iter()
+    [
+        "{name}",
+        "name",
+        "{{name}}",
+        "{name}}",
+        "{}name",
+        "{}{name}",
+        "name{}",
+        "{name}line",
+        "}name{",
+    ]
+    .map(|text| text.replace("name", name))
+    .into_iter()
 }
 
 fn token(text: &str) -> Token {
@@ -366,8 +427,8 @@ const ODD_TEXTS: &[&str] = &[
     "\u{10ffff}",
 ];
 
-/// Texts that careless comparisons confuse: prefixes, letter case, spaces, C strings, numbers, patterns,
-/// paths, hash tags, Unicode normal forms.
+/// Texts that careless comparisons confuse: prefixes, letter case, spaces, C strings, numbers,
+/// patterns, paths, hash tags, Unicode normal forms.
 const SIMILAR_TEXTS: &[&[&str]] = &[
     &["a", "ab", "abc"],
     &["c", "bc"],

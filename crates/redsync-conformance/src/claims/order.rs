@@ -24,7 +24,9 @@ pub(crate) async fn a_dropped_answer_leaves_the_node_usable(trial: &Trial) -> Ve
     Ok(())
 }
 
-pub(crate) async fn a_dropped_acquire_is_never_applied_after_a_later_release(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_acquire_is_never_applied_after_a_later_release(
+    trial: &Trial,
+) -> Verdict {
     let callers = callers(trial);
     for (caller, patience) in callers.iter().zip(PATIENCE.into_iter().cycle()) {
         caller.abandons_acquire(LONG, patience).await;
@@ -38,7 +40,9 @@ pub(crate) async fn a_dropped_acquire_is_never_applied_after_a_later_release(tri
     Ok(())
 }
 
-pub(crate) async fn a_dropped_release_is_never_applied_after_a_later_acquire(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_release_is_never_applied_after_a_later_acquire(
+    trial: &Trial,
+) -> Verdict {
     let mut leases = Vec::new();
     for (caller, patience) in callers(trial).into_iter().zip(PATIENCE.into_iter().cycle()) {
         caller.is_granted(LONG).await?;
@@ -49,7 +53,9 @@ pub(crate) async fn a_dropped_release_is_never_applied_after_a_later_acquire(tri
     all_are_running(&leases).await
 }
 
-pub(crate) async fn a_dropped_extend_is_never_applied_after_a_later_acquire(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_extend_is_never_applied_after_a_later_acquire(
+    trial: &Trial,
+) -> Verdict {
     let mut leases = Vec::new();
     for (caller, patience) in callers(trial).into_iter().zip(PATIENCE.into_iter().cycle()) {
         caller.is_granted(LONG).await?;
@@ -60,7 +66,9 @@ pub(crate) async fn a_dropped_extend_is_never_applied_after_a_later_acquire(tria
     all_are_running(&leases).await
 }
 
-pub(crate) async fn a_dropped_enter_is_never_applied_after_a_later_release(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_enter_is_never_applied_after_a_later_release(
+    trial: &Trial,
+) -> Verdict {
     let waiters = waiters(trial);
     for (waiter, patience) in waiters.iter().zip(PATIENCE.into_iter().cycle()) {
         waiter.abandons_enter(LONG, patience).await;
@@ -74,7 +82,9 @@ pub(crate) async fn a_dropped_enter_is_never_applied_after_a_later_release(trial
     Ok(())
 }
 
-pub(crate) async fn a_dropped_yield_is_never_applied_after_a_later_release(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_yield_is_never_applied_after_a_later_release(
+    trial: &Trial,
+) -> Verdict {
     let waiters = waiters(trial);
     for (waiter, patience) in waiters.iter().zip(PATIENCE.into_iter().cycle()) {
         waiter.enters_and_holds(LONG).await?;
@@ -89,7 +99,9 @@ pub(crate) async fn a_dropped_yield_is_never_applied_after_a_later_release(trial
     Ok(())
 }
 
-pub(crate) async fn a_dropped_release_is_never_applied_after_a_later_enter(trial: &Trial) -> Verdict {
+pub(crate) async fn a_dropped_release_is_never_applied_after_a_later_enter(
+    trial: &Trial,
+) -> Verdict {
     let mut leases = Vec::new();
     for (waiter, patience) in waiters(trial).iter().zip(PATIENCE.into_iter().cycle()) {
         waiter.enters_and_holds(LONG).await?;
@@ -108,16 +120,19 @@ fn callers(trial: &Trial) -> Vec<Owner> {
 /// As many waiters, with one client.
 fn waiters(trial: &Trial) -> Vec<Waiter> {
     let client = trial.client();
-    (0..32).map(|_| client.waiter(&trial.lock(), "waiter", 10)).collect()
+    (0..32)
+        .map(|_| client.waiter(&trial.lock(), "waiter", 10))
+        .collect()
 }
 
 /// Releases a lease that may not exist.
 async fn undo(caller: &Owner) -> Verdict {
     match caller.release().await? {
         Released::Released | Released::NotHeld => Ok(()),
-        other @ (Released::Left | Released::HeldByAnother(_)) => {
-            Err(Breach::answered("release by caller returns Released or NotHeld", other))
-        }
+        other @ (Released::Left | Released::HeldByAnother(_)) => Err(Breach::answered(
+            "release by caller returns Released or NotHeld",
+            other,
+        )),
     }
 }
 
@@ -133,7 +148,11 @@ async fn late_requests_have_arrived() {
     sleep(Duration::from_millis(250)).await;
 }
 
-/// How long a caller waits before it drops the answer: one poll, or long enough that the request can be at
-/// any point.
-const PATIENCE: [Duration; 4] =
-    [Duration::ZERO, Duration::from_micros(50), Duration::ZERO, Duration::from_millis(1)];
+/// How long a caller waits before it drops the answer: one poll, or long enough that the request
+/// can be at any point.
+const PATIENCE: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_micros(50),
+    Duration::ZERO,
+    Duration::from_millis(1),
+];

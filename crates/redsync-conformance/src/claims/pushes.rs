@@ -1,4 +1,5 @@
-//! Pushes: which client receives which. If a node does not push, its answers contain a poll interval.
+//! Pushes: which client receives which. If a node does not push, its answers contain a poll
+//! interval.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,9 @@ use redsync::node::{Placed, Ticket};
 
 use crate::trial::{Breach, LESS_LONG, LONG, Push, SHORT, Trial, Verdict, Waiter};
 
-pub(crate) async fn a_hand_over_pushes_one_grant_with_name_token_and_round(trial: &Trial) -> Verdict {
+pub(crate) async fn a_hand_over_pushes_one_grant_with_name_token_and_round(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [first, second]) = trial.held_with_queue().await?;
     first.client().received_only(&[]).await?;
     lease.owner().releases().await?;
@@ -14,7 +17,10 @@ pub(crate) async fn a_hand_over_pushes_one_grant_with_name_token_and_round(trial
     first.client().received_only(&[first.grant()]).await?;
     first.owner().releases().await?;
     second.learns_of_its_grant(LONG).await?;
-    first.client().received_only(&[first.grant(), second.grant()]).await
+    first
+        .client()
+        .received_only(&[first.grant(), second.grant()])
+        .await
 }
 
 pub(crate) async fn a_pushed_grant_has_the_round_of_the_last_enter(trial: &Trial) -> Verdict {
@@ -52,13 +58,17 @@ pub(crate) async fn a_request_that_is_granted_causes_no_push(trial: &Trial) -> V
     first.client().received_only(&[freed]).await
 }
 
-pub(crate) async fn entering_a_free_name_pushes_a_grant_to_the_first_waiter(trial: &Trial) -> Verdict {
+pub(crate) async fn entering_a_free_name_pushes_a_grant_to_the_first_waiter(
+    trial: &Trial,
+) -> Verdict {
     let (former, [first]) = trial.held_with_queue().await?;
     former.owner().releases_barging().await?;
     let other = trial.client().waiter(first.lock(), "other", 20);
     let grant = first.grant();
     let asked = Instant::now();
-    other.is_queued(LONG, 1, &first.owner().lease(LONG, asked)).await?;
+    other
+        .is_queued(LONG, 1, &first.owner().lease(LONG, asked))
+        .await?;
     first.client().receives(&grant).await?;
     first.learns_of_its_grant(LONG).await?;
     other.client().received_only(&[]).await
@@ -66,7 +76,9 @@ pub(crate) async fn entering_a_free_name_pushes_a_grant_to_the_first_waiter(tria
 
 pub(crate) async fn a_yield_pushes_a_grant_to_the_next_waiter(trial: &Trial) -> Verdict {
     let (lease, [first]) = trial.held_with_queue().await?;
-    let yielding = trial.client().waiter_as(lease.owner().clone(), Ticket::from_micros(20));
+    let yielding = trial
+        .client()
+        .waiter_as(lease.owner().clone(), Ticket::from_micros(20));
     yielding.yields_to(&first, LONG, LESS_LONG, 1).await?;
     first.learns_of_its_grant(LONG).await?;
     first.owner().releases().await?;
@@ -77,7 +89,10 @@ pub(crate) async fn a_yield_pushes_a_grant_to_the_next_waiter(trial: &Trial) -> 
 
 pub(crate) async fn listeners_of_other_clients_receive_no_push(trial: &Trial) -> Verdict {
     let (lease, [first]) = trial.held_with_queue().await?;
-    let (second, idle) = (trial.client().waiter(first.lock(), "second", 20), trial.client());
+    let (second, idle) = (
+        trial.client().waiter(first.lock(), "second", 20),
+        trial.client(),
+    );
     second.is_queued(LONG, 2, &lease).await?;
     lease.owner().releases().await?;
     first.learns_of_its_grant(LONG).await?;
@@ -91,7 +106,9 @@ pub(crate) async fn listeners_of_other_clients_receive_no_push(trial: &Trial) ->
 
 pub(crate) async fn a_push_goes_to_the_client_that_renewed_last(trial: &Trial) -> Verdict {
     let (lease, [first]) = trial.held_with_queue().await?;
-    let moved = trial.client().waiter_as(first.owner().clone(), Ticket::from_micros(10));
+    let moved = trial
+        .client()
+        .waiter_as(first.owner().clone(), Ticket::from_micros(10));
     moved.is_queued(LONG, 1, &lease).await?;
     lease.owner().releases().await?;
     moved.learns_of_its_grant(LONG).await?;
@@ -119,28 +136,42 @@ pub(crate) async fn barging_reports_the_free_name_to_the_first_waiter(trial: &Tr
     first.enters_and_holds(LONG).await?.is_running().await
 }
 
-pub(crate) async fn barging_reports_nothing_to_waiters_past_their_deadline(trial: &Trial) -> Verdict {
+pub(crate) async fn barging_reports_nothing_to_waiters_past_their_deadline(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [late]) = trial.held_with_queue().await?;
     let first = trial.client().waiter(late.lock(), "first", 20);
     first.is_queued(LONG, 2, &lease).await?;
     let asked = Instant::now();
     late.is_queued(SHORT, 1, &lease).await?;
-    late.owner().lease(SHORT, asked).wait_past_its_end_in_whole_seconds().await;
+    late.owner()
+        .lease(SHORT, asked)
+        .wait_past_its_end_in_whole_seconds()
+        .await;
     lease.owner().releases_barging().await?;
-    first.client().receives(&Push::Freed(first.lock().name().clone())).await?;
+    first
+        .client()
+        .receives(&Push::Freed(first.lock().name().clone()))
+        .await?;
     late.client().received_only(&[]).await
 }
 
-pub(crate) async fn a_node_without_pushes_returns_a_poll_interval_each_time(trial: &Trial) -> Verdict {
+pub(crate) async fn a_node_without_pushes_returns_a_poll_interval_each_time(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [first]) = trial.held_with_queue().await?;
     let at_first = first.client().poll_interval();
     let second = trial.client().waiter(first.lock(), "second", 20);
     second.is_queued(LONG, 2, &lease).await?;
     let later = second.client().poll_interval();
-    let is_short = at_first.is_none_or(|within| !within.is_zero() && within < Duration::from_secs(1));
+    let is_short =
+        at_first.is_none_or(|within| !within.is_zero() && within < Duration::from_secs(1));
     if at_first.is_some() != later.is_some() || !is_short {
         let actual = format!("the interval {at_first:?}, and then {later:?}");
-        return Err(Breach::new("every enter returns a poll interval below a second, or none does", actual));
+        return Err(Breach::new(
+            "every enter returns a poll interval below a second, or none does",
+            actual,
+        ));
     }
     Ok(())
 }
@@ -165,7 +196,10 @@ pub(crate) async fn every_waiter_gets_the_lock(trial: &Trial) -> Verdict {
     for waiter in &queue {
         waiter.learns_of_its_grant(LONG).await?;
         if waiter.enter(LONG).await?.places != [Placed::Granted(None)] {
-            return Err(Breach::answered("the waiter with the push holds the lock", lock.look().await?));
+            return Err(Breach::answered(
+                "the waiter with the push holds the lock",
+                lock.look().await?,
+            ));
         }
         waiter.owner().releases().await?;
     }

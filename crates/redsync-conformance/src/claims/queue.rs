@@ -7,7 +7,9 @@ use tokio::time::sleep;
 
 use crate::trial::{Breach, LESS_LONG, LONG, LONGER, SHORT, Trial, Verdict, Waiter};
 
-pub(crate) async fn entering_a_held_lock_queues_the_place_and_names_the_holder(trial: &Trial) -> Verdict {
+pub(crate) async fn entering_a_held_lock_queues_the_place_and_names_the_holder(
+    trial: &Trial,
+) -> Verdict {
     let lock = trial.lock();
     let lease = lock.owner("holder").is_granted(LONGER).await?;
     let waiter = trial.client().waiter(&lock, "waiter", 7);
@@ -53,7 +55,8 @@ pub(crate) async fn tickets_up_to_the_highest_are_ordered_exactly(trial: &Trial)
     let lease = lock.owner("holder").is_granted(LONGER).await?;
     let (client, highest) = (trial.client(), Ticket::MAX.as_micros());
     let tickets = [highest, highest - 2, 0, highest - 1, 1];
-    let [last, third, first, fourth, second] = tickets.map(|ticket| client.waiter(&lock, "waiter", ticket));
+    let [last, third, first, fourth, second] =
+        tickets.map(|ticket| client.waiter(&lock, "waiter", ticket));
     for waiter in [&last, &third, &first, &fourth, &second] {
         waiter.enter(LONG).await?;
     }
@@ -87,7 +90,9 @@ pub(crate) async fn several_places_in_one_request_are_answered_in_order(trial: &
     let (lease, [first, second, third, fourth]) = trial.held_with_queue().await?;
     let another = trial.client().waiter(first.lock(), "another", 25);
     another.is_queued(LONG, 3, &lease).await?;
-    let holder = first.client().waiter_as(lease.owner().clone(), Ticket::from_micros(1));
+    let holder = first
+        .client()
+        .waiter_as(lease.owner().clone(), Ticket::from_micros(1));
     let last = first.client().waiter(first.lock(), "last", 99);
     let request = [&last, &third, &holder, &first, &fourth, &second].map(|waiter| (waiter, LONG));
     let entered = first.client().enter(&request).await?;
@@ -96,19 +101,32 @@ pub(crate) async fn several_places_in_one_request_are_answered_in_order(trial: &
         position => Placed::Queued(position),
     });
     if entered.places != expected {
-        return Err(Breach::answered(format!("enter of six is answered {expected:?}"), entered));
+        return Err(Breach::answered(
+            format!("enter of six is answered {expected:?}"),
+            entered,
+        ));
     }
-    first.lock().has_waiters(&[&first, &second, &another, &third, &fourth, &last]).await
+    first
+        .lock()
+        .has_waiters(&[&first, &second, &another, &third, &fourth, &last])
+        .await
 }
 
-pub(crate) async fn several_places_for_a_free_name_grant_it_to_the_lowest_ticket(trial: &Trial) -> Verdict {
+pub(crate) async fn several_places_for_a_free_name_grant_it_to_the_lowest_ticket(
+    trial: &Trial,
+) -> Verdict {
     let (lock, client) = (trial.lock(), trial.client());
     let [third, first, second] = [30, 10, 20].map(|ticket| client.waiter(&lock, "waiter", ticket));
     let asked = Instant::now();
-    let entered = client.enter(&[(&third, LONG), (&first, LESS_LONG), (&second, LONGER)]).await?;
+    let entered = client
+        .enter(&[(&third, LONG), (&first, LESS_LONG), (&second, LONGER)])
+        .await?;
     let expected = [Placed::Queued(2), Placed::Granted(None), Placed::Queued(1)];
     if entered.places != expected {
-        return Err(Breach::answered(format!("enter of three is answered {expected:?}"), entered));
+        return Err(Breach::answered(
+            format!("enter of three is answered {expected:?}"),
+            entered,
+        ));
     }
     first.holds_after_hand_over(LESS_LONG, asked).await?;
     lock.has_waiters(&[&second, &third]).await
@@ -127,7 +145,9 @@ pub(crate) async fn entering_a_free_name_grants_it_to_the_first_waiter(trial: &T
     former.owner().releases_barging().await?;
     let asked = Instant::now();
     let third = trial.client().waiter(first.lock(), "third", 30);
-    third.is_queued(LONG, 2, &first.owner().lease(LONG, asked)).await?;
+    third
+        .is_queued(LONG, 2, &first.owner().lease(LONG, asked))
+        .await?;
     first.holds_after_hand_over(LONG, asked).await?;
     first.lock().has_waiters(&[&second, &third]).await
 }
@@ -138,7 +158,11 @@ pub(crate) async fn entering_a_free_name_with_the_lowest_ticket_is_granted_befor
     let (former, [first, second]) = trial.held_with_queue().await?;
     former.owner().releases_barging().await?;
     let before = trial.client().waiter(first.lock(), "before", 5);
-    before.enters_and_holds(LESS_LONG).await?.is_running().await?;
+    before
+        .enters_and_holds(LESS_LONG)
+        .await?
+        .is_running()
+        .await?;
     first.lock().has_waiters(&[&first, &second]).await
 }
 
@@ -151,7 +175,9 @@ pub(crate) async fn entering_after_the_holders_expiry_grants_the_name(trial: &Tr
     first.enter(LESS_LONG).await?;
     let asked = Instant::now();
     lease.wait_past_its_end_in_whole_seconds().await;
-    second.is_queued(LONG, 1, &first.owner().lease(LESS_LONG, asked)).await?;
+    second
+        .is_queued(LONG, 1, &first.owner().lease(LESS_LONG, asked))
+        .await?;
     first.enters_and_holds(LONG).await?.is_running().await?;
     lock.has_waiters(&[&second]).await
 }
@@ -160,7 +186,9 @@ pub(crate) async fn entering_as_the_holder_restarts_the_expiry(trial: &Trial) ->
     let (lease, [first]) = trial.held_with_queue().await?;
     // With any ticket, the holder does not wait.
     for (ticket, expiry) in [(5, LONG), (99, LESS_LONG), (1, LONGER)] {
-        let holder = first.client().waiter_as(lease.owner().clone(), Ticket::from_micros(ticket));
+        let holder = first
+            .client()
+            .waiter_as(lease.owner().clone(), Ticket::from_micros(ticket));
         holder.enters_and_holds(expiry).await?.is_running().await?;
         first.lock().has_waiters(&[&first]).await?;
     }
@@ -170,21 +198,37 @@ pub(crate) async fn entering_as_the_holder_restarts_the_expiry(trial: &Trial) ->
 pub(crate) async fn inspect_returns_the_queue_in_order_with_labels(trial: &Trial) -> Verdict {
     let (_, [first, second, third]) = trial.held_with_queue().await?;
     let look = first.lock().look().await?;
-    let shown: Vec<_> = look.queue.iter().map(|one| (one.owner(), one.ticket().as_micros())).collect();
-    let expected = [(Some("first"), 10), (Some("second"), 20), (Some("third"), 30)];
+    let shown: Vec<_> = look
+        .queue
+        .iter()
+        .map(|one| (one.owner(), one.ticket().as_micros()))
+        .collect();
+    let expected = [
+        (Some("first"), 10),
+        (Some("second"), 20),
+        (Some("third"), 30),
+    ];
     if shown != expected || look.waiting != 3 {
-        return Err(Breach::answered(format!("inspect returns the queue {expected:?}"), look));
+        return Err(Breach::answered(
+            format!("inspect returns the queue {expected:?}"),
+            look,
+        ));
     }
     first.lock().has_waiters(&[&first, &second, &third]).await
 }
 
-pub(crate) async fn inspect_returns_the_beginning_and_the_length_of_a_long_queue(trial: &Trial) -> Verdict {
+pub(crate) async fn inspect_returns_the_beginning_and_the_length_of_a_long_queue(
+    trial: &Trial,
+) -> Verdict {
     const MORE: usize = 7;
     let (lock, client) = (trial.lock(), trial.client());
     lock.owner("holder").is_granted(LONGER).await?;
-    let queue: Vec<Waiter> =
-        (1..).take(Look::SHOWN + MORE).map(|ticket| client.waiter(&lock, "waiter", ticket)).collect();
-    let backwards: Vec<(&Waiter, Duration)> = queue.iter().rev().map(|waiter| (waiter, LONG)).collect();
+    let queue: Vec<Waiter> = (1..)
+        .take(Look::SHOWN + MORE)
+        .map(|ticket| client.waiter(&lock, "waiter", ticket))
+        .collect();
+    let backwards: Vec<(&Waiter, Duration)> =
+        queue.iter().rev().map(|waiter| (waiter, LONG)).collect();
     client.enter(&backwards).await?;
     let look = lock.look().await?;
     let expected: Vec<_> = queue[..Look::SHOWN].iter().map(Waiter::in_queue).collect();
@@ -198,7 +242,11 @@ pub(crate) async fn inspect_returns_the_beginning_and_the_length_of_a_long_queue
     );
     Err(Breach::new(
         expected,
-        format!("{} waiters, and the number {}: {look:?}", look.queue.len(), look.waiting),
+        format!(
+            "{} waiters, and the number {}: {look:?}",
+            look.queue.len(),
+            look.waiting
+        ),
     ))
 }
 
@@ -234,8 +282,14 @@ pub(crate) async fn waiters_cannot_acquire_or_extend_a_held_lock(trial: &Trial) 
     use redsync::node::IfFree::{Leave, Retake};
     let (lease, [first]) = trial.held_with_queue().await?;
     first.owner().is_refused(LESS_LONG, &lease).await?;
-    first.owner().cannot_extend(LESS_LONG, Leave, &lease).await?;
-    first.owner().cannot_extend(LESS_LONG, Retake, &lease).await?;
+    first
+        .owner()
+        .cannot_extend(LESS_LONG, Leave, &lease)
+        .await?;
+    first
+        .owner()
+        .cannot_extend(LESS_LONG, Retake, &lease)
+        .await?;
     lease.is_running().await?;
     first.lock().has_waiters(&[&first]).await
 }
@@ -243,8 +297,18 @@ pub(crate) async fn waiters_cannot_acquire_or_extend_a_held_lock(trial: &Trial) 
 pub(crate) async fn the_holder_extends_while_waiters_are_in_the_queue(trial: &Trial) -> Verdict {
     use redsync::node::IfFree::{Leave, Retake};
     let (lease, [first]) = trial.held_with_queue().await?;
-    lease.owner().extends(LONG, Leave).await?.is_running().await?;
-    lease.owner().extends(LESS_LONG, Retake).await?.is_running().await?;
+    lease
+        .owner()
+        .extends(LONG, Leave)
+        .await?
+        .is_running()
+        .await?;
+    lease
+        .owner()
+        .extends(LESS_LONG, Retake)
+        .await?
+        .is_running()
+        .await?;
     lease.owner().is_granted(LONGER).await?.is_running().await?;
     first.lock().has_waiters(&[&first]).await
 }
@@ -266,7 +330,9 @@ pub(crate) async fn one_token_can_wait_for_several_locks(trial: &Trial) -> Verdi
     first.lock().has_waiters(&[]).await
 }
 
-pub(crate) async fn the_nodes_clock_counts_microseconds_and_never_goes_back(trial: &Trial) -> Verdict {
+pub(crate) async fn the_nodes_clock_counts_microseconds_and_never_goes_back(
+    trial: &Trial,
+) -> Verdict {
     const STEP: Duration = Duration::from_millis(20);
     const STEPS: u32 = 5;
     // The clock may be set or corrected by this much during the clause.
@@ -279,13 +345,22 @@ pub(crate) async fn the_nodes_clock_counts_microseconds_and_never_goes_back(tria
         sleep(STEP).await;
         let micros = waiter.enter(LONG).await?.micros;
         if micros < last {
-            return Err(Breach::answered(format!("a time of at least {last}"), micros));
+            return Err(Breach::answered(
+                format!("a time of at least {last}"),
+                micros,
+            ));
         }
         last = micros;
     }
-    let (passed, most) = (Duration::from_micros(last - first), asked.elapsed() + CORRECTED);
+    let (passed, most) = (
+        Duration::from_micros(last - first),
+        asked.elapsed() + CORRECTED,
+    );
     if passed < STEP * STEPS / 2 || passed > most {
-        let expected = format!("{:?} later, the node's clock has advanced by about as much", STEP * STEPS);
+        let expected = format!(
+            "{:?} later, the node's clock has advanced by about as much",
+            STEP * STEPS
+        );
         return Err(Breach::answered(expected, passed));
     }
     Ok(())

@@ -8,10 +8,16 @@ pub(crate) async fn release_by_the_holder_frees_the_name(trial: &Trial) -> Verdi
     holder.is_granted(LONG).await?;
     holder.releases().await?;
     lock.is_free().await?;
-    lock.owner("next").is_granted(LONG).await?.is_running().await
+    lock.owner("next")
+        .is_granted(LONG)
+        .await?
+        .is_running()
+        .await
 }
 
-pub(crate) async fn release_by_another_token_keeps_the_lease_and_names_the_holder(trial: &Trial) -> Verdict {
+pub(crate) async fn release_by_another_token_keeps_the_lease_and_names_the_holder(
+    trial: &Trial,
+) -> Verdict {
     let lock = trial.lock();
     let lease = lock.owner("holder").is_granted(LONG).await?;
     lock.owner("other").cannot_release(&lease).await?;

@@ -9,7 +9,11 @@ use crate::trial::{Breach, LESS_LONG, LONG, LONGER, SHORT, Trial, Verdict, beyon
 
 pub(crate) async fn readers_hold_a_lock_together(trial: &Trial) -> Verdict {
     let lock = trial.lock();
-    let readers = [lock.reader("one"), lock.reader("another"), lock.reader("third")];
+    let readers = [
+        lock.reader("one"),
+        lock.reader("another"),
+        lock.reader("third"),
+    ];
     readers[0].is_granted(LESS_LONG).await?;
     let asked = Instant::now();
     readers[1].is_granted(LONG).await?;
@@ -21,7 +25,10 @@ pub(crate) async fn readers_hold_a_lock_together(trial: &Trial) -> Verdict {
     if shown == [readers[0].token().as_str(), readers[1].token().as_str()] {
         return Ok(());
     }
-    Err(Breach::answered("inspect returns the readers, the next to end first", look))
+    Err(Breach::answered(
+        "inspect returns the readers, the next to end first",
+        look,
+    ))
 }
 
 pub(crate) async fn readers_and_other_tokens_exclude_each_other(trial: &Trial) -> Verdict {
@@ -56,8 +63,14 @@ pub(crate) async fn each_reader_has_its_own_expiry(trial: &Trial) -> Verdict {
     let (lock, asked) = (trial.lock(), Instant::now());
     let (brief, other) = (lock.reader("brief"), lock.reader("other"));
     other.is_granted(LONG).await?;
-    brief.is_granted(SHORT).await?.wait_past_its_end_in_whole_seconds().await;
-    brief.cannot_extend(LONG, IfFree::Leave, &lock.is_read_for(LONG, asked)).await?;
+    brief
+        .is_granted(SHORT)
+        .await?
+        .wait_past_its_end_in_whole_seconds()
+        .await;
+    brief
+        .cannot_extend(LONG, IfFree::Leave, &lock.is_read_for(LONG, asked))
+        .await?;
     brief.cannot_release(&lock.is_read_for(LONG, asked)).await?;
     let asked = Instant::now();
     other.extend(LESS_LONG, IfFree::Leave).await?;
@@ -82,13 +95,17 @@ pub(crate) async fn a_reader_does_not_pass_waiters(trial: &Trial) -> Verdict {
     lock.has_waiters(&[&patient]).await
 }
 
-pub(crate) async fn a_hand_over_reaches_all_readers_before_the_next_other_waiter(trial: &Trial) -> Verdict {
+pub(crate) async fn a_hand_over_reaches_all_readers_before_the_next_other_waiter(
+    trial: &Trial,
+) -> Verdict {
     let (lock, client) = (trial.lock(), trial.client());
     let holder = lock.owner("holder").is_granted(LONG).await?;
     let reader = |label, ticket| client.waiter_as(lock.reader(label), Ticket::from_micros(ticket));
     let (one, other, late) = (reader("one", 10), reader("other", 20), reader("late", 40));
     let writer = client.waiter(&lock, "writer", 30);
-    client.enter(&[(&one, LONG), (&other, LONG), (&writer, LONG), (&late, LONG)]).await?;
+    client
+        .enter(&[(&one, LONG), (&other, LONG), (&writer, LONG), (&late, LONG)])
+        .await?;
     holder.owner().releases().await?;
     one.learns_of_its_grant(LONG).await?;
     other.learns_of_its_grant(LONG).await?;
@@ -105,7 +122,10 @@ pub(crate) async fn readers_share_a_fence_between_those_of_writers(trial: &Trial
     let written = writer.is_fenced().await?;
     writer.releases().await?;
     unfenced.is_granted(LONG).await?;
-    let (one, other) = (lock.reader("one").proposing(1), lock.reader("other").proposing(1));
+    let (one, other) = (
+        lock.reader("one").proposing(1),
+        lock.reader("other").proposing(1),
+    );
     let read = beyond(written, one.is_fenced().await?)?;
     exactly(read, other.is_fenced().await?)?;
     for reader in [&unfenced, &one, &other] {

@@ -6,7 +6,9 @@ use redsync::node::{Placed, Released, Succession, Ticket};
 
 use crate::trial::{LESS_LONG, LONG, LONGER, SHORT, SHORT_OR_SLOWER, Trial, Verdict};
 
-pub(crate) async fn release_hands_over_to_the_lowest_ticket_for_its_own_expiry(trial: &Trial) -> Verdict {
+pub(crate) async fn release_hands_over_to_the_lowest_ticket_for_its_own_expiry(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [third, first, second]) = trial.held_with_queue().await?;
     let (first, second, third) = (first.at(5), second.at(15), third.at(25));
     for (waiter, expiry) in [(&second, LONG), (&first, LESS_LONG), (&third, LONGER)] {
@@ -38,11 +40,16 @@ pub(crate) async fn a_lease_from_a_hand_over_ends_at_its_expiry(trial: &Trial) -
     Ok(())
 }
 
-pub(crate) async fn release_by_a_waiter_removes_its_place_and_keeps_the_holder(trial: &Trial) -> Verdict {
+pub(crate) async fn release_by_a_waiter_removes_its_place_and_keeps_the_holder(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [first, second, third]) = trial.held_with_queue().await?;
     second.owner().leaves_the_queue().await?;
     first.lock().has_waiters(&[&first, &third]).await?;
-    first.owner().is_answered(Succession::Barging, Released::Left).await?;
+    first
+        .owner()
+        .is_answered(Succession::Barging, Released::Left)
+        .await?;
     first.lock().has_waiters(&[&third]).await?;
     second.owner().cannot_release(&lease).await?;
     lease.is_running().await?;
@@ -67,16 +74,26 @@ pub(crate) async fn release_by_the_last_waiter_frees_the_name(trial: &Trial) -> 
     first.owner().releases().await?;
     first.lock().is_free_without_waiters().await?;
     first.owner().has_nothing_to_release().await?;
-    first.lock().owner("next").is_granted(LONG).await?.is_running().await
+    first
+        .lock()
+        .owner("next")
+        .is_granted(LONG)
+        .await?
+        .is_running()
+        .await
 }
 
 pub(crate) async fn release_removes_the_holders_own_place(trial: &Trial) -> Verdict {
     for is_first in [true, false] {
         let (former, [first, second]) = trial.held_with_queue().await?;
         former.owner().releases_barging().await?;
-        let (holder, next) = if is_first { (first, second) } else { (second, first) };
-        // A token can get the lease while it has a place in the queue, for example when a guard retakes a
-        // lease. Its place remains.
+        let (holder, next) = if is_first {
+            (first, second)
+        } else {
+            (second, first)
+        };
+        // A token can get the lease while it has a place in the queue, for example when a guard
+        // retakes a lease. Its place remains.
         holder.owner().retakes(LONGER).await?;
         let asked = Instant::now();
         holder.owner().releases().await?;
@@ -92,7 +109,11 @@ pub(crate) async fn a_barging_release_removes_the_holders_own_place(trial: &Tria
     for is_first in [true, false] {
         let (former, [first, second]) = trial.held_with_queue().await?;
         former.owner().releases_barging().await?;
-        let (holder, next) = if is_first { (first, second) } else { (second, first) };
+        let (holder, next) = if is_first {
+            (first, second)
+        } else {
+            (second, first)
+        };
         holder.owner().is_granted(LONGER).await?;
         holder.owner().releases_barging().await?;
         next.lock().is_free().await?;
@@ -111,7 +132,9 @@ pub(crate) async fn release_of_a_free_name_grants_it_to_the_first_waiter(trial: 
     former.owner().cannot_release(&lease).await
 }
 
-pub(crate) async fn leaving_the_queue_of_a_free_name_grants_it_to_the_first_waiter(trial: &Trial) -> Verdict {
+pub(crate) async fn leaving_the_queue_of_a_free_name_grants_it_to_the_first_waiter(
+    trial: &Trial,
+) -> Verdict {
     let (former, [first, second, third]) = trial.held_with_queue().await?;
     former.owner().releases_barging().await?;
     let asked = Instant::now();
@@ -120,7 +143,9 @@ pub(crate) async fn leaving_the_queue_of_a_free_name_grants_it_to_the_first_wait
     first.lock().has_waiters(&[&third]).await
 }
 
-pub(crate) async fn release_after_expiry_grants_the_name_to_the_first_waiter(trial: &Trial) -> Verdict {
+pub(crate) async fn release_after_expiry_grants_the_name_to_the_first_waiter(
+    trial: &Trial,
+) -> Verdict {
     let lock = trial.lock();
     let former = lock.owner("former");
     let expired = former.is_granted(SHORT).await?;
@@ -130,7 +155,8 @@ pub(crate) async fn release_after_expiry_grants_the_name_to_the_first_waiter(tri
     let asked = Instant::now();
     match entered.places[..] {
         [Placed::Queued(1)] => former.has_nothing_to_release().await?,
-        // On a slow machine, the lease had ended before the waiter entered. There is no hand-over to check.
+        // On a slow machine, the lease had ended before the waiter entered. There is no hand-over
+        // to check.
         _ => return Ok(()),
     }
     first.holds_after_hand_over(LONG, asked).await?;
@@ -142,7 +168,10 @@ pub(crate) async fn a_waiter_past_its_deadline_is_skipped(trial: &Trial) -> Verd
     let asked = Instant::now();
     dead.is_queued(SHORT, 1, &lease).await?;
     late.enter(SHORT).await?;
-    late.owner().lease(SHORT, asked).wait_past_its_end_in_whole_seconds().await;
+    late.owner()
+        .lease(SHORT, asked)
+        .wait_past_its_end_in_whole_seconds()
+        .await;
     let asked = Instant::now();
     lease.owner().releases().await?;
     first.holds_after_hand_over(LONG, asked).await?;
@@ -150,15 +179,23 @@ pub(crate) async fn a_waiter_past_its_deadline_is_skipped(trial: &Trial) -> Verd
     first.owner().releases().await?;
     second.holds_after_hand_over(LONG, asked).await?;
     dead.lock().has_waiters(&[]).await?;
-    dead.client().received_only(&[first.grant(), second.grant()]).await
+    dead.client()
+        .received_only(&[first.grant(), second.grant()])
+        .await
 }
 
-pub(crate) async fn a_queue_of_waiters_past_their_deadlines_frees_the_name(trial: &Trial) -> Verdict {
+pub(crate) async fn a_queue_of_waiters_past_their_deadlines_frees_the_name(
+    trial: &Trial,
+) -> Verdict {
     let (lease, [first, second]) = trial.held_with_queue().await?;
     let asked = Instant::now();
     first.enter(SHORT).await?;
     second.enter(SHORT).await?;
-    second.owner().lease(SHORT, asked).wait_past_its_end_in_whole_seconds().await;
+    second
+        .owner()
+        .lease(SHORT, asked)
+        .wait_past_its_end_in_whole_seconds()
+        .await;
     lease.owner().releases().await?;
     first.lock().is_free_without_waiters().await
 }
@@ -171,31 +208,53 @@ pub(crate) async fn a_waiter_that_renewed_its_place_is_not_skipped(trial: &Trial
     first.is_queued(LESS_LONG, 1, &lease).await?;
     // A short place behind long ones does not remove them.
     brief.enter(SHORT).await?;
-    brief.owner().lease(SHORT, asked).wait_past_its_end_in_whole_seconds().await;
+    brief
+        .owner()
+        .lease(SHORT, asked)
+        .wait_past_its_end_in_whole_seconds()
+        .await;
     let asked = Instant::now();
     lease.owner().releases().await?;
-    first.holds_after_hand_over(LESS_LONG, asked).await.map(drop)
+    first
+        .holds_after_hand_over(LESS_LONG, asked)
+        .await
+        .map(drop)
 }
 
 pub(crate) async fn yield_hands_over_to_the_lowest_ticket(trial: &Trial) -> Verdict {
     let (lease, [first, second]) = trial.held_with_queue().await?;
-    let yielding = first.client().waiter_as(lease.owner().clone(), Ticket::from_micros(15));
+    let yielding = first
+        .client()
+        .waiter_as(lease.owner().clone(), Ticket::from_micros(15));
     let lease = yielding.yields_to(&first, LONG, LESS_LONG, 1).await?;
     lease.is_running().await?;
     first.lock().has_waiters(&[&yielding, &second]).await?;
     let asked = Instant::now();
     first.owner().releases().await?;
-    yielding.holds_after_hand_over(LESS_LONG, asked).await.map(drop)
+    yielding
+        .holds_after_hand_over(LESS_LONG, asked)
+        .await
+        .map(drop)
 }
 
 pub(crate) async fn yield_with_the_lowest_ticket_keeps_the_lease(trial: &Trial) -> Verdict {
     let (lease, [first, second]) = trial.held_with_queue().await?;
-    let yielding = first.client().waiter_as(lease.owner().clone(), Ticket::from_micros(5));
-    yielding.keeps_its_lease_on_yield(LESS_LONG).await?.is_running().await?;
+    let yielding = first
+        .client()
+        .waiter_as(lease.owner().clone(), Ticket::from_micros(5));
+    yielding
+        .keeps_its_lease_on_yield(LESS_LONG)
+        .await?
+        .is_running()
+        .await?;
     first.lock().has_waiters(&[&first, &second]).await?;
     first.owner().leaves_the_queue().await?;
     second.owner().leaves_the_queue().await?;
-    yielding.keeps_its_lease_on_yield(LONGER).await?.is_running().await?;
+    yielding
+        .keeps_its_lease_on_yield(LONGER)
+        .await?
+        .is_running()
+        .await?;
     first.lock().has_waiters(&[]).await
 }
 
@@ -212,11 +271,21 @@ pub(crate) async fn yield_without_a_lease_only_queues(trial: &Trial) -> Verdict 
 pub(crate) async fn yield_of_a_free_name_grants_it_to_the_first_waiter(trial: &Trial) -> Verdict {
     let (former, [first, second]) = trial.held_with_queue().await?;
     former.owner().releases_barging().await?;
-    let former = first.client().waiter_as(former.owner().clone(), Ticket::from_micros(15));
-    former.yields_to(&first, LONG, LESS_LONG, 1).await?.is_running().await?;
+    let former = first
+        .client()
+        .waiter_as(former.owner().clone(), Ticket::from_micros(15));
+    former
+        .yields_to(&first, LONG, LESS_LONG, 1)
+        .await?
+        .is_running()
+        .await?;
     first.lock().has_waiters(&[&former, &second]).await?;
     let alone = first.client().waiter(&trial.lock(), "alone", 10);
-    alone.keeps_its_lease_on_yield(LONG).await?.is_running().await
+    alone
+        .keeps_its_lease_on_yield(LONG)
+        .await?
+        .is_running()
+        .await
 }
 
 pub(crate) async fn barging_frees_the_name_and_keeps_the_queue(trial: &Trial) -> Verdict {
@@ -224,7 +293,10 @@ pub(crate) async fn barging_frees_the_name_and_keeps_the_queue(trial: &Trial) ->
     lease.owner().releases_barging().await?;
     first.lock().is_free().await?;
     first.lock().has_waiters(&[&first, &second]).await?;
-    lease.owner().is_answered(Succession::Barging, Released::NotHeld).await?;
+    lease
+        .owner()
+        .is_answered(Succession::Barging, Released::NotHeld)
+        .await?;
     first.lock().is_free().await?;
     first.lock().has_waiters(&[&first, &second]).await
 }
@@ -274,7 +346,9 @@ pub(crate) async fn no_lease_and_no_place_remain_after_all_releases(trial: &Tria
     lock.is_free_without_waiters().await
 }
 
-pub(crate) async fn the_longest_expiry_is_queued_or_refused_without_a_new_place(trial: &Trial) -> Verdict {
+pub(crate) async fn the_longest_expiry_is_queued_or_refused_without_a_new_place(
+    trial: &Trial,
+) -> Verdict {
     let longest = redsync::node::Expiry::MAX.as_duration();
     let (lease, [first]) = trial.held_with_queue().await?;
     let last = trial.client().waiter(first.lock(), "last", 99);
@@ -294,7 +368,11 @@ pub(crate) async fn a_place_with_the_shortest_expiry_is_queued_and_ends(trial: &
     let brief = Duration::from_millis(1);
     let asked = Instant::now();
     first.is_queued(brief, 1, &lease).await?;
-    first.owner().lease(brief, asked).wait_past_its_end_in_whole_seconds().await;
+    first
+        .owner()
+        .lease(brief, asked)
+        .wait_past_its_end_in_whole_seconds()
+        .await;
     let asked = Instant::now();
     lease.owner().releases().await?;
     second.holds_after_hand_over(LONG, asked).await.map(drop)

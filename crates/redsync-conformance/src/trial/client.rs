@@ -32,15 +32,29 @@ pub(crate) enum Push {
 impl Client {
     fn new(trial: Trial) -> Self {
         let is_interrupted = Arc::clone(&trial.is_interrupted);
-        let (id, listener) =
-            (ClientId::random(), Arc::new(PushListener { pushes: watch::Sender::default(), is_interrupted }));
+        let (id, listener) = (
+            ClientId::random(),
+            Arc::new(PushListener {
+                pushes: watch::Sender::default(),
+                is_interrupted,
+            }),
+        );
         let weak = Arc::downgrade(&listener);
         trial.node.listen(&id, weak);
-        Self { trial, id, listener, ask_within: Arc::default() }
+        Self {
+            trial,
+            id,
+            listener,
+            ask_within: Arc::default(),
+        }
     }
 
     /// Requests `places`. Reports call the waiters `labels`.
-    pub(super) async fn enter_for(&self, labels: &str, places: &[Place]) -> Result<Entered, Breach> {
+    pub(super) async fn enter_for(
+        &self,
+        labels: &str,
+        places: &[Place],
+    ) -> Result<Entered, Breach> {
         let request = format!("enter by {labels}");
         self.note(answered(request, self.trial.node.enter(&self.id, places)).await?)
     }
@@ -56,7 +70,10 @@ impl Client {
     }
 
     fn note(&self, entered: Entered) -> Result<Entered, Breach> {
-        *self.ask_within.lock().unwrap_or_else(PoisonError::into_inner) = entered.ask_within;
+        *self
+            .ask_within
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = entered.ask_within;
         Ok(entered)
     }
 }
@@ -70,10 +87,13 @@ impl Trial {
 
 /// Received pushes.
 impl Client {
-    /// Returns how often the client must poll. The node has returned this interval, or it has reported an
-    /// interrupted connection.
+    /// Returns how often the client must poll. The node has returned this interval, or it has
+    /// reported an interrupted connection.
     pub(crate) fn poll_interval(&self) -> Option<Duration> {
-        let returned = *self.ask_within.lock().unwrap_or_else(PoisonError::into_inner);
+        let returned = *self
+            .ask_within
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         returned.or(self
             .listener
             .pushes
@@ -82,19 +102,28 @@ impl Client {
             .then_some(POLL_INTERVAL_AFTER_INTERRUPTION))
     }
 
-    /// Waits for a push that `is_it` accepts, or for an interruption. Returns false after the deadline.
+    /// Waits for a push that `is_it` accepts, or for an interruption. Returns false after the
+    /// deadline.
     pub(super) async fn waits_for_push(&self, is_it: impl Fn(&Push) -> bool) -> bool {
         let mut pushes = self.listener.pushes.subscribe();
-        let it = pushes.wait_for(|pushes| pushes.iter().any(|one| *one == Push::Interrupted || is_it(one)));
+        let it = pushes.wait_for(|pushes| {
+            pushes
+                .iter()
+                .any(|one| *one == Push::Interrupted || is_it(one))
+        });
         timeout(PUSH_DEADLINE, it).await.is_ok()
     }
 
     /// Expects this push, unless the client must poll.
     pub(crate) async fn receives(&self, expected: &Push) -> Verdict {
-        if self.poll_interval().is_some() || self.waits_for_push(|pushes| pushes == expected).await {
+        if self.poll_interval().is_some() || self.waits_for_push(|pushes| pushes == expected).await
+        {
             return Ok(());
         }
-        Err(Breach::answered(format!("the push {expected:?} within {PUSH_DEADLINE:?}"), self.pushes()))
+        Err(Breach::answered(
+            format!("the push {expected:?} within {PUSH_DEADLINE:?}"),
+            self.pushes(),
+        ))
     }
 
     /// Expects exactly these pushes in any order, unless the client must poll.
@@ -108,7 +137,10 @@ impl Client {
         if self.poll_interval().is_some() || pushes.len() == expected.len() {
             return Ok(());
         }
-        Err(Breach::answered(format!("only the pushes {expected:?}"), pushes))
+        Err(Breach::answered(
+            format!("only the pushes {expected:?}"),
+            pushes,
+        ))
     }
 
     pub(super) fn pushes(&self) -> Vec<Push> {
@@ -129,16 +161,19 @@ struct PushListener {
 
 impl Listener for PushListener {
     fn granted(&self, grant: Grant) {
-        self.pushes.send_modify(|pushes| pushes.push(Push::Granted(grant)));
+        self.pushes
+            .send_modify(|pushes| pushes.push(Push::Granted(grant)));
     }
 
     fn freed(&self, name: LockName) {
-        self.pushes.send_modify(|pushes| pushes.push(Push::Freed(name)));
+        self.pushes
+            .send_modify(|pushes| pushes.push(Push::Freed(name)));
     }
 
     fn interrupted(&self) {
         self.is_interrupted.store(true, Ordering::SeqCst);
-        self.pushes.send_modify(|pushes| pushes.push(Push::Interrupted));
+        self.pushes
+            .send_modify(|pushes| pushes.push(Push::Interrupted));
     }
 }
 

@@ -26,7 +26,12 @@ pub(crate) fn proposal(number: u64, retention: Duration) -> Proposal {
 impl Trial {
     /// Returns the time by the node's clock, in microseconds since 1970.
     pub(crate) async fn node_micros(&self) -> Result<u64, Breach> {
-        Ok(self.client().waiter(&self.lock(), "clock", 10).enter(LONG).await?.micros)
+        Ok(self
+            .client()
+            .waiter(&self.lock(), "clock", 10)
+            .enter(LONG)
+            .await?
+            .micros)
     }
 }
 
@@ -37,7 +42,10 @@ impl Lock {
         if fence == expected {
             return Ok(());
         }
-        Err(Breach::answered(format!("inspect of {self} returns the counter {expected:?}"), fence))
+        Err(Breach::answered(
+            format!("inspect of {self} returns the counter {expected:?}"),
+            fence,
+        ))
     }
 }
 
@@ -59,8 +67,11 @@ impl Owner {
                 Ok(fence.as_u64())
             }
             other => {
-                let expected =
-                    format!("acquire of {} by {} is Granted with a fence", self.lock(), self.label());
+                let expected = format!(
+                    "acquire of {} by {} is Granted with a fence",
+                    self.lock(),
+                    self.label()
+                );
                 Err(Breach::answered(expected, other))
             }
         }
@@ -73,8 +84,10 @@ impl Owner {
                 self.lock().is_counted_to(Some(expected)).await
             }
             other => {
-                let expected =
-                    format!("extend by {} returns Extended with the fence {expected}", self.label());
+                let expected = format!(
+                    "extend by {} returns Extended with the fence {expected}",
+                    self.label()
+                );
                 Err(Breach::answered(expected, other))
             }
         }
@@ -97,24 +110,33 @@ impl Waiter {
             }
             _ => {
                 let label = self.owner().label();
-                let expected = format!("enter of {} by {label} is Granted with a fence", self.lock());
+                let expected = format!(
+                    "enter of {} by {label} is Granted with a fence",
+                    self.lock()
+                );
                 Err(Breach::answered(expected, entered))
             }
         }
     }
 
-    /// Expects that the waiter learns of a hand-over with the fence that `inspect` returns. `enter` must then
-    /// return the same fence.
+    /// Expects that the waiter learns of a hand-over with the fence that `inspect` returns. `enter`
+    /// must then return the same fence.
     pub(crate) async fn is_handed_a_fence(&self) -> Result<u64, Breach> {
         let Some(fence) = self.learns_its_fence(LONG).await?.map(Fence::as_u64) else {
-            return Err(Breach::new(format!("{} is granted with a fence", self.owner().label()), "none"));
+            return Err(Breach::new(
+                format!("{} is granted with a fence", self.owner().label()),
+                "none",
+            ));
         };
         self.lock().is_counted_to(Some(fence)).await?;
         let again = self.is_fenced().await?;
         if again == fence {
             return Ok(fence);
         }
-        Err(Breach::answered(format!("the holder gets the fence {fence} again"), again))
+        Err(Breach::answered(
+            format!("the holder gets the fence {fence} again"),
+            again,
+        ))
     }
 }
 
@@ -123,7 +145,10 @@ pub(crate) fn beyond(last: u64, fence: u64) -> Result<u64, Breach> {
     if fence > last {
         return Ok(fence);
     }
-    Err(Breach::answered(format!("a fence that is larger than the one before it, {last}"), fence))
+    Err(Breach::answered(
+        format!("a fence that is larger than the one before it, {last}"),
+        fence,
+    ))
 }
 
 /// Expects this fence.

@@ -25,7 +25,13 @@ pub(crate) struct Lease {
 impl Lease {
     fn new(owner: Owner, expiry: Duration, asked: Instant) -> Self {
         let token = owner.token().to_string();
-        Self { owner, token, expiry, asked, answered: Instant::now() }
+        Self {
+            owner,
+            token,
+            expiry,
+            asked,
+            answered: Instant::now(),
+        }
     }
 
     /// Returns the holder.
@@ -38,9 +44,10 @@ impl Lease {
         let asked = Instant::now();
         match self.owner.lock().inspect().await? {
             Some(holder) if self.is_described_with_time_by(&holder, asked) => Ok(()),
-            other => {
-                Err(Breach::answered(format!("inspect of {} returns Some, {self}", self.owner.lock()), other))
-            }
+            other => Err(Breach::answered(
+                format!("inspect of {} returns Some, {self}", self.owner.lock()),
+                other,
+            )),
         }
     }
 
@@ -66,7 +73,11 @@ impl Lease {
     }
 
     /// Expects that `next` acquires the name at the end of this lease and not before.
-    pub(crate) async fn is_followed_by(&self, next: &Owner, expiry: Duration) -> Result<Self, Breach> {
+    pub(crate) async fn is_followed_by(
+        &self,
+        next: &Owner,
+        expiry: Duration,
+    ) -> Result<Self, Breach> {
         loop {
             let asked = Instant::now();
             if let Acquired::Granted(_) = next.acquire(expiry).await? {
@@ -83,8 +94,8 @@ impl Lease {
         sleep((self.expiry + OVER).saturating_sub(self.answered.elapsed())).await;
     }
 
-    /// Same as [`wait_past_its_end`](Self::wait_past_its_end), for places in the queue. A node may count
-    /// these in whole seconds.
+    /// Same as [`wait_past_its_end`](Self::wait_past_its_end), for places in the queue. A node may
+    /// count these in whole seconds.
     pub(crate) async fn wait_past_its_end_in_whole_seconds(&self) {
         let seconds = Duration::from_secs(self.expiry.as_millis().div_ceil(1_000) as u64);
         sleep((seconds + OVER).saturating_sub(self.answered.elapsed())).await;
@@ -95,13 +106,17 @@ impl Lease {
         self.asked.elapsed() >= self.expiry.saturating_sub(self.drift())
     }
 
-    /// True if `holder` describes this lease. The request was sent at `asked` and has just been answered.
+    /// True if `holder` describes this lease. The request was sent at `asked` and has just been
+    /// answered.
     pub(crate) fn is_described_by(&self, holder: &Holder, asked: Instant) -> bool {
         let time_left_fits = match holder.time_left() {
             TimeLeft::For(left) => {
                 let least = self.expiry.saturating_sub(self.asked.elapsed());
-                let most = self.expiry.saturating_sub(asked.duration_since(self.answered));
-                left >= least.min(LIFETIME).saturating_sub(ABOUT) && left <= most.saturating_add(ABOUT)
+                let most = self
+                    .expiry
+                    .saturating_sub(asked.duration_since(self.answered));
+                left >= least.min(LIFETIME).saturating_sub(ABOUT)
+                    && left <= most.saturating_add(ABOUT)
             }
             TimeLeft::Forever => false,
             TimeLeft::Unknown => true,
@@ -109,7 +124,8 @@ impl Lease {
         holder.token() == self.token && time_left_fits
     }
 
-    /// Same as [`is_described_by`](Self::is_described_by), and the answer must contain the remaining time.
+    /// Same as [`is_described_by`](Self::is_described_by), and the answer must contain the
+    /// remaining time.
     pub(crate) fn is_described_with_time_by(&self, holder: &Holder, asked: Instant) -> bool {
         holder.time_left() != TimeLeft::Unknown && self.is_described_by(holder, asked)
     }
@@ -119,7 +135,13 @@ impl Lease {
             return Ok(());
         }
         let expected = format!("a lease for {:?} lasts at least that long", self.expiry);
-        Err(Breach::new(expected, format!("free again {:?} after it was asked for", self.asked.elapsed())))
+        Err(Breach::new(
+            expected,
+            format!(
+                "free again {:?} after it was asked for",
+                self.asked.elapsed()
+            ),
+        ))
     }
 
     fn should_not_have_ended_long_ago(&self) -> Verdict {
@@ -127,7 +149,13 @@ impl Lease {
             return Ok(());
         }
         let expected = format!("a lease for {:?} ends", self.expiry);
-        Err(Breach::new(expected, format!("still taken {:?} after it was granted", self.answered.elapsed())))
+        Err(Breach::new(
+            expected,
+            format!(
+                "still taken {:?} after it was granted",
+                self.answered.elapsed()
+            ),
+        ))
     }
 
     /// The largest allowed difference between two correct clocks.
@@ -146,7 +174,11 @@ impl Owner {
             other => {
                 let granted = self.with_fence("Granted");
                 Err(Breach::answered(
-                    format!("acquire of {} by {} is {granted}", self.lock(), self.label()),
+                    format!(
+                        "acquire of {} by {} is {granted}",
+                        self.lock(),
+                        self.label()
+                    ),
                     other,
                 ))
             }
@@ -159,7 +191,11 @@ impl Owner {
         match self.acquire(expiry).await? {
             Acquired::Taken(holder) if lease.is_described_by(&holder, asked) => Ok(()),
             other => {
-                let expected = format!("acquire of {} by {} is Taken by {lease}", self.lock(), self.label());
+                let expected = format!(
+                    "acquire of {} by {} is Taken by {lease}",
+                    self.lock(),
+                    self.label()
+                );
                 Err(Breach::answered(expected, other))
             }
         }
@@ -182,17 +218,26 @@ impl Owner {
         let asked = Instant::now();
         match self.extend(expiry, IfFree::Retake).await? {
             Extended::Retaken => Ok(self.lease(expiry, asked)),
-            other => Err(Breach::answered(self.expected_answer("extend", IfFree::Retake, "Retaken"), other)),
+            other => Err(Breach::answered(
+                self.expected_answer("extend", IfFree::Retake, "Retaken"),
+                other,
+            )),
         }
     }
 
     /// Expects that `extend` does not change the lease of another token.
-    pub(crate) async fn cannot_extend(&self, expiry: Duration, if_free: IfFree, lease: &Lease) -> Verdict {
+    pub(crate) async fn cannot_extend(
+        &self,
+        expiry: Duration,
+        if_free: IfFree,
+        lease: &Lease,
+    ) -> Verdict {
         let asked = Instant::now();
         match self.extend(expiry, if_free).await? {
             Extended::HeldByAnother(holder) if lease.is_described_by(&holder, asked) => Ok(()),
             other => {
-                let expected = self.expected_answer("extend", if_free, &format!("HeldByAnother, {lease}"));
+                let expected =
+                    self.expected_answer("extend", if_free, &format!("HeldByAnother, {lease}"));
                 Err(Breach::answered(expected, other))
             }
         }
@@ -204,8 +249,11 @@ impl Owner {
         match self.release().await? {
             Released::HeldByAnother(holder) if lease.is_described_by(&holder, asked) => Ok(()),
             other => {
-                let expected =
-                    format!("release of {} by {} returns HeldByAnother, {lease}", self.lock(), self.label());
+                let expected = format!(
+                    "release of {} by {} returns HeldByAnother, {lease}",
+                    self.lock(),
+                    self.label()
+                );
                 Err(Breach::answered(expected, other))
             }
         }
@@ -218,10 +266,13 @@ impl Owner {
 }
 
 impl Lock {
-    /// Returns the lease that readers share, of which the longest was requested with this expiry, no earlier
-    /// than at `asked`.
+    /// Returns the lease that readers share, of which the longest was requested with this expiry,
+    /// no earlier than at `asked`.
     pub(crate) fn is_read_for(&self, expiry: Duration, asked: Instant) -> Lease {
-        Lease { token: Token::READERS.into(), ..self.reader("any").lease(expiry, asked) }
+        Lease {
+            token: Token::READERS.into(),
+            ..self.reader("any").lease(expiry, asked)
+        }
     }
 }
 
@@ -237,9 +288,14 @@ impl Trial {
         if listed.len() == leases.len() && listed.iter().zip(leases).all(is_expected) {
             return Ok(());
         }
-        let expected: Vec<String> =
-            leases.iter().map(|lease| format!("{}: {lease}", lease.owner().lock())).collect();
-        Err(Breach::answered(format!("list of {pattern:?} returns [{}]", expected.join(", ")), listed))
+        let expected: Vec<String> = leases
+            .iter()
+            .map(|lease| format!("{}: {lease}", lease.owner().lock()))
+            .collect();
+        Err(Breach::answered(
+            format!("list of {pattern:?} returns [{}]", expected.join(", ")),
+            listed,
+        ))
     }
 }
 
@@ -271,5 +327,6 @@ const OVER: Duration = Duration::from_millis(50);
 /// The tolerance for the remaining time in answers.
 const ABOUT: Duration = Duration::from_secs(2);
 
-/// The remaining time of longer leases is not checked exactly, because a node's clock may end earlier.
+/// The remaining time of longer leases is not checked exactly, because a node's clock may end
+/// earlier.
 const LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -20,7 +20,10 @@ impl Lock {
     pub(crate) async fn is_free(&self) -> Verdict {
         match self.inspect().await? {
             None => Ok(()),
-            held => Err(Breach::answered(format!("inspect of {self} returns None"), held)),
+            held => Err(Breach::answered(
+                format!("inspect of {self} returns None"),
+                held,
+            )),
         }
     }
 
@@ -48,7 +51,11 @@ impl Display for Lock {
         const SHOWN: usize = 80;
         let text = self.name.as_str();
         let shown: String = text.chars().take(SHOWN).collect();
-        write!(f, "{shown:?}{}", if shown.len() < text.len() { "…" } else { "" })
+        write!(
+            f,
+            "{shown:?}{}",
+            if shown.len() < text.len() { "…" } else { "" }
+        )
     }
 }
 
@@ -61,6 +68,9 @@ impl Trial {
     /// Returns the lock `name`, which must begin with a [`fresh_prefix`](Self::fresh_prefix).
     pub(crate) fn lock_named(&self, name: &str) -> Lock {
         let name = LockName::new(name).expect("a clause's names are neither empty nor too long");
-        Lock { trial: self.clone(), name }
+        Lock {
+            trial: self.clone(),
+            name,
+        }
     }
 }

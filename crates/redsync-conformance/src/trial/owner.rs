@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use redsync::node::{
-    Acquired, Answer, Claim, Expiry, Extended, IfFree, Node, NodeFault, OwnerLabel, Proposal, Released,
-    Succession,
+    Acquired, Answer, Claim, Expiry, Extended, IfFree, Node, NodeFault, OwnerLabel, Proposal,
+    Released, Succession,
 };
 use redsync::{Fence, Token};
 use tokio::time::timeout;
@@ -25,22 +25,40 @@ pub(crate) struct Owner {
 impl Owner {
     /// Returns this owner, requesting a fence from now on.
     pub(crate) fn asking_for(&self, proposal: Proposal) -> Self {
-        Self { proposal: Some(proposal), ..self.clone() }
+        Self {
+            proposal: Some(proposal),
+            ..self.clone()
+        }
     }
 
     /// Returns this owner, requesting no fence.
     pub(crate) fn asking_for_none(&self) -> Self {
-        Self { proposal: None, ..self.clone() }
+        Self {
+            proposal: None,
+            ..self.clone()
+        }
     }
 
     pub(crate) async fn acquire(&self, expiry: Duration) -> Result<Acquired, Breach> {
         let claim = self.claim(expiry);
-        answered(format!("acquire by {}", self.label()), self.node().acquire(&claim)).await
+        answered(
+            format!("acquire by {}", self.label()),
+            self.node().acquire(&claim),
+        )
+        .await
     }
 
-    pub(crate) async fn extend(&self, expiry: Duration, if_free: IfFree) -> Result<Extended, Breach> {
+    pub(crate) async fn extend(
+        &self,
+        expiry: Duration,
+        if_free: IfFree,
+    ) -> Result<Extended, Breach> {
         let claim = self.claim(expiry);
-        answered(format!("extend by {}", self.label()), self.node().extend(&claim, if_free)).await
+        answered(
+            format!("extend by {}", self.label()),
+            self.node().extend(&claim, if_free),
+        )
+        .await
     }
 
     pub(crate) async fn release(&self) -> Result<Released, Breach> {
@@ -48,12 +66,17 @@ impl Owner {
     }
 
     pub(crate) async fn release_with(&self, succession: Succession) -> Result<Released, Breach> {
-        let release = self.node().release(self.lock.name(), &self.token, succession);
+        let release = self
+            .node()
+            .release(self.lock.name(), &self.token, succession);
         answered(format!("release by {}", self.label()), release).await
     }
 
     /// Sends an `acquire` that the node may answer with a fault.
-    pub(crate) async fn try_acquire(&self, expiry: Duration) -> Result<Result<Acquired, NodeFault>, Breach> {
+    pub(crate) async fn try_acquire(
+        &self,
+        expiry: Duration,
+    ) -> Result<Result<Acquired, NodeFault>, Breach> {
         let claim = self.claim(expiry);
         let acquire = self.node().acquire(&claim);
         let outcome: Answer<'_, Result<Acquired, NodeFault>> = Box::pin(acquire.map(Ok));
@@ -67,18 +90,23 @@ impl Owner {
     pub(crate) async fn has_nothing_to_extend(&self) -> Verdict {
         match self.extend(super::LONG, IfFree::Leave).await? {
             Extended::NotHeld => Ok(()),
-            other => Err(Breach::answered(self.expected_answer("extend", IfFree::Leave, "NotHeld"), other)),
+            other => Err(Breach::answered(
+                self.expected_answer("extend", IfFree::Leave, "NotHeld"),
+                other,
+            )),
         }
     }
 
     /// Expects that `release` ends the lease.
     pub(crate) async fn releases(&self) -> Verdict {
-        self.is_answered(Succession::HandOver, Released::Released).await
+        self.is_answered(Succession::HandOver, Released::Released)
+            .await
     }
 
     /// Expects that `release` ends the lease without a hand-over.
     pub(crate) async fn releases_barging(&self) -> Verdict {
-        self.is_answered(Succession::Barging, Released::Released).await
+        self.is_answered(Succession::Barging, Released::Released)
+            .await
     }
 
     /// Expects that `release` removes a place in the queue and no lease.
@@ -88,7 +116,8 @@ impl Owner {
 
     /// Expects that `release` finds nothing.
     pub(crate) async fn has_nothing_to_release(&self) -> Verdict {
-        self.is_answered(Succession::HandOver, Released::NotHeld).await
+        self.is_answered(Succession::HandOver, Released::NotHeld)
+            .await
     }
 
     /// Expects this answer to `release`.
@@ -113,11 +142,20 @@ impl Owner {
     }
 
     pub(crate) async fn abandons_extend(&self, expiry: Duration, patience: Duration) {
-        abandon(self.node().extend(&self.claim(expiry), IfFree::Leave), patience).await;
+        abandon(
+            self.node().extend(&self.claim(expiry), IfFree::Leave),
+            patience,
+        )
+        .await;
     }
 
     pub(crate) async fn abandons_release(&self, patience: Duration) {
-        abandon(self.node().release(self.lock.name(), &self.token, Succession::HandOver), patience).await;
+        abandon(
+            self.node()
+                .release(self.lock.name(), &self.token, Succession::HandOver),
+            patience,
+        )
+        .await;
     }
 }
 
@@ -151,7 +189,11 @@ impl Owner {
 
     /// Returns the expected answer with or without a fence.
     pub(super) fn with_fence(&self, answer: &str) -> String {
-        let fence = if self.proposal.is_some() { "a fence" } else { "no fence" };
+        let fence = if self.proposal.is_some() {
+            "a fence"
+        } else {
+            "no fence"
+        };
         format!("{answer} with {fence}")
     }
 
@@ -160,7 +202,11 @@ impl Owner {
     }
 
     pub(super) fn expected_answer(&self, request: &str, if_free: IfFree, answer: &str) -> String {
-        format!("{request} (IfFree::{if_free:?}) of {} by {} returns {answer}", self.lock, self.label())
+        format!(
+            "{request} (IfFree::{if_free:?}) of {} by {} returns {answer}",
+            self.lock,
+            self.label()
+        )
     }
 }
 
@@ -179,11 +225,16 @@ impl Lock {
     /// Returns an owner with this token.
     pub(crate) fn owner_with(&self, token: Token) -> Owner {
         self.trial().remember(self.name().clone(), token.clone());
-        Owner { lock: self.clone(), token, proposal: None }
+        Owner {
+            lock: self.clone(),
+            token,
+            proposal: None,
+        }
     }
 }
 
-/// Sends the request and drops the answer after `patience`. With zero, drops it after the first poll.
+/// Sends the request and drops the answer after `patience`. With zero, drops it after the first
+/// poll.
 pub(super) async fn abandon<T>(answer: Answer<'_, T>, patience: Duration) {
     if patience.is_zero() {
         let _ = answer.now_or_never();

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use redsync::Fence;
 use redsync::inspect::QueueEntry;
-use redsync::node::{Answer, Applied, Entered, Grant, NodeFault, Place, Placed, Proposal, Round, Ticket};
+use redsync::node::{
+    Answer, Applied, Entered, Grant, NodeFault, Place, Placed, Proposal, Round, Ticket,
+};
 use tokio::time::sleep;
 
 use super::owner::abandon;
@@ -25,17 +27,26 @@ pub(crate) struct Waiter {
 impl Waiter {
     /// Returns this waiter with another ticket from now on.
     pub(crate) fn at(&self, ticket: u64) -> Self {
-        Self { ticket: Ticket::from_micros(ticket), ..self.clone() }
+        Self {
+            ticket: Ticket::from_micros(ticket),
+            ..self.clone()
+        }
     }
 
     /// Returns this waiter, requesting a fence from now on.
     pub(crate) fn asking_for(&self, proposal: Proposal) -> Self {
-        Self { owner: self.owner.asking_for(proposal), ..self.clone() }
+        Self {
+            owner: self.owner.asking_for(proposal),
+            ..self.clone()
+        }
     }
 
     /// Returns this waiter, requesting no fence.
     pub(crate) fn asking_for_none(&self) -> Self {
-        Self { owner: self.owner.asking_for_none(), ..self.clone() }
+        Self {
+            owner: self.owner.asking_for_none(),
+            ..self.clone()
+        }
     }
 
     /// Sets the round of the next request.
@@ -62,7 +73,11 @@ impl Waiter {
 
     /// Returns the push that this waiter gets with a hand-over.
     pub(crate) fn grant(&self) -> Push {
-        Push::Granted(Grant::new(self.lock().name().clone(), self.owner.token().clone(), self.round()))
+        Push::Granted(Grant::new(
+            self.lock().name().clone(),
+            self.owner.token().clone(),
+            self.round(),
+        ))
     }
 
     /// Returns the round of the last request.
@@ -80,15 +95,17 @@ impl Waiter {
 /// Requests. A fault or a timeout is a breach.
 impl Waiter {
     async fn yield_lease(&self, expiry: Duration) -> Result<Entered, Breach> {
-        self.client.yield_for(self.owner.label(), &self.place(expiry)).await
+        self.client
+            .yield_for(self.owner.label(), &self.place(expiry))
+            .await
     }
 
     pub(crate) async fn enter(&self, expiry: Duration) -> Result<Entered, Breach> {
         self.client.enter(&[(self, expiry)]).await
     }
 
-    /// Returns true if the node queues the place. A fault is no breach if it says that the node applied
-    /// nothing.
+    /// Returns true if the node queues the place. A fault is no breach if it says that the node
+    /// applied nothing.
     pub(crate) async fn may_be_queued(&self, expiry: Duration) -> Result<bool, Breach> {
         let places = [self.place(expiry)];
         let enter = self.owner.node().enter(self.client.id(), &places);
@@ -97,7 +114,8 @@ impl Waiter {
             Ok(_) => Ok(true),
             Err(fault) if fault.applied() == Applied::No => Ok(false),
             Err(fault) => {
-                let expected = format!("enter for {expiry:?} is Queued, or a fault with Applied::No");
+                let expected =
+                    format!("enter for {expiry:?} is Queued, or a fault with Applied::No");
                 Err(Breach::answered(expected, fault))
             }
         }
@@ -110,14 +128,23 @@ impl Waiter {
 
     pub(crate) async fn abandons_yield(&self, expiry: Duration, patience: Duration) {
         let place = self.place(expiry);
-        abandon(self.owner.node().yield_lease(self.client.id(), &place), patience).await;
+        abandon(
+            self.owner.node().yield_lease(self.client.id(), &place),
+            patience,
+        )
+        .await;
     }
 }
 
 /// Expected answers.
 impl Waiter {
     /// Expects a place at this position behind `lease`.
-    pub(crate) async fn is_queued(&self, expiry: Duration, position: u64, lease: &Lease) -> Verdict {
+    pub(crate) async fn is_queued(
+        &self,
+        expiry: Duration,
+        position: u64,
+        lease: &Lease,
+    ) -> Verdict {
         let asked = Instant::now();
         let entered = self.enter(expiry).await?;
         self.is_behind("enter", &entered, position, lease, asked)
@@ -175,17 +202,23 @@ impl Waiter {
         Ok(lease)
     }
 
-    /// Expects that the waiter learns of its grant by a push, or by polling if the node does not push.
+    /// Expects that the waiter learns of its grant by a push, or by polling if the node does not
+    /// push.
     pub(crate) async fn learns_of_its_grant(&self, expiry: Duration) -> Verdict {
         let fence = self.learns_its_fence(expiry).await?;
         if self.owner.is_answer(fence) {
             return Ok(());
         }
-        let expected = format!("{} is {}", self.owner.label(), self.owner.with_fence("granted"));
+        let expected = format!(
+            "{} is {}",
+            self.owner.label(),
+            self.owner.with_fence("granted")
+        );
         Err(Breach::answered(expected, fence))
     }
 
-    /// Same as [`learns_of_its_grant`](Self::learns_of_its_grant). Returns the fence, if there is one.
+    /// Same as [`learns_of_its_grant`](Self::learns_of_its_grant). Returns the fence, if there is
+    /// one.
     pub(crate) async fn learns_its_fence(&self, expiry: Duration) -> Result<Option<Fence>, Breach> {
         let (grant, round) = (self.grant(), self.round());
         let own = |pushes: &Push| match pushes {
@@ -195,9 +228,15 @@ impl Waiter {
             _ => None,
         };
         if self.client.poll_interval().is_none() {
-            let has_push = self.client.waits_for_push(|pushes| own(pushes).is_some()).await;
+            let has_push = self
+                .client
+                .waits_for_push(|pushes| own(pushes).is_some())
+                .await;
             let pushes = self.client.pushes();
-            let latest = pushes.iter().filter_map(own).find(|grant| grant.round == round);
+            let latest = pushes
+                .iter()
+                .filter_map(own)
+                .find(|grant| grant.round == round);
             if let Some(grant) = latest.filter(|_| has_push) {
                 return Ok(grant.fence);
             }
@@ -213,7 +252,11 @@ impl Waiter {
                 return Ok(fence);
             }
             if Instant::now() > deadline {
-                let expected = format!("{} is granted {} when it polls", self.owner.label(), self.lock());
+                let expected = format!(
+                    "{} is granted {} when it polls",
+                    self.owner.label(),
+                    self.lock()
+                );
                 return Err(Breach::answered(expected, entered));
             }
             sleep(self.client.poll_interval().unwrap_or_default()).await;
@@ -256,7 +299,10 @@ impl Waiter {
             return Ok(lease);
         }
         let (granted, label) = (self.owner.with_fence("Granted"), self.owner.label());
-        let expected = format!("{request} for {} by {label} is {granted} while {lease} holds", self.lock());
+        let expected = format!(
+            "{request} for {} by {label} is {granted} while {lease} holds",
+            self.lock()
+        );
         Err(Breach::answered(expected, entered))
     }
 }
@@ -269,13 +315,24 @@ impl Client {
 
     /// Returns a waiter for `owner` with this ticket.
     pub(crate) fn waiter_as(&self, owner: Owner, ticket: Ticket) -> Waiter {
-        Waiter { owner, client: self.clone(), ticket, round: Arc::default() }
+        Waiter {
+            owner,
+            client: self.clone(),
+            ticket,
+            round: Arc::default(),
+        }
     }
 
     /// Enters several places of one lock with one request.
     pub(crate) async fn enter(&self, places: &[(&Waiter, Duration)]) -> Result<Entered, Breach> {
-        let label: Vec<&str> = places.iter().map(|(waiter, _)| waiter.owner().label()).collect();
-        let places: Vec<Place> = places.iter().map(|(waiter, lasting)| waiter.place(*lasting)).collect();
+        let label: Vec<&str> = places
+            .iter()
+            .map(|(waiter, _)| waiter.owner().label())
+            .collect();
+        let places: Vec<Place> = places
+            .iter()
+            .map(|(waiter, lasting)| waiter.place(*lasting))
+            .collect();
         self.enter_for(&label.join(", "), &places).await
     }
 }
@@ -288,7 +345,10 @@ impl Lock {
         if look.queue == queue && look.waiting == queue.len() as u64 {
             return Ok(());
         }
-        let expected = format!("inspect of {self} returns {} waiters: {queue:?}", queue.len());
+        let expected = format!(
+            "inspect of {self} returns {} waiters: {queue:?}",
+            queue.len()
+        );
         Err(Breach::answered(expected, look))
     }
 
@@ -300,13 +360,17 @@ impl Lock {
 }
 
 impl Trial {
-    /// Returns a lock that is held for [`LONGER`], and `N` waiters with the expiry [`LONG`]. They share one
-    /// client and have the tickets 10, 20, 30, …
-    pub(crate) async fn held_with_queue<const N: usize>(&self) -> Result<(Lease, [Waiter; N]), Breach> {
+    /// Returns a lock that is held for [`LONGER`], and `N` waiters with the expiry [`LONG`]. They
+    /// share one client and have the tickets 10, 20, 30, …
+    pub(crate) async fn held_with_queue<const N: usize>(
+        &self,
+    ) -> Result<(Lease, [Waiter; N]), Breach> {
         const LABELS: [&str; 4] = ["first", "second", "third", "fourth"];
         let (lock, client) = (self.lock(), self.client());
         let lease = lock.owner("holder").is_granted(LONGER).await?;
-        let queue = std::array::from_fn(|index| client.waiter(&lock, LABELS[index], 10 * (index as u64 + 1)));
+        let queue = std::array::from_fn(|index| {
+            client.waiter(&lock, LABELS[index], 10 * (index as u64 + 1))
+        });
         for (waiter, position) in queue.iter().zip(1..) {
             waiter.is_queued(LONG, position, &lease).await?;
         }

@@ -20,8 +20,8 @@ pub(crate) enum Version {
     BeforeSeven,
 }
 
-/// A client on the server's unix socket, with a new connection for each command, and optionally one for
-/// pushes.
+/// A client on the server's unix socket, with a new connection for each command, and optionally one
+/// for pushes.
 pub(crate) struct SocketClient {
     server: Arc<RedisServer>,
     version: Version,
@@ -30,19 +30,30 @@ pub(crate) struct SocketClient {
 
 impl SocketClient {
     pub(crate) fn new(server: Arc<RedisServer>, version: Version) -> Self {
-        Self { server, version, subscriptions: None }
+        Self {
+            server,
+            version,
+            subscriptions: None,
+        }
     }
 
     /// Returns a client that supports pushes.
     pub(crate) fn subscribing(server: Arc<RedisServer>, version: Version) -> Self {
-        let subscriptions = Subscriptions::over(&server.unix_url()).expect("a server that just started");
-        Self { server, version, subscriptions: Some(subscriptions) }
+        let subscriptions =
+            Subscriptions::over(&server.unix_url()).expect("a server that just started");
+        Self {
+            server,
+            version,
+            subscriptions: Some(subscriptions),
+        }
     }
 
     fn refuses(&self, parts: &[&str]) -> bool {
         self.version == Version::BeforeSeven
             && parts[0] == "SET"
-            && ["NX", "GET"].iter().all(|option| parts[3..].contains(option))
+            && ["NX", "GET"]
+                .iter()
+                .all(|option| parts[3..].contains(option))
     }
 }
 
@@ -50,7 +61,8 @@ impl Client for SocketClient {
     fn execute(&self, command: Command) -> Answer<'_, Reply> {
         Box::pin(async move {
             let parts: Result<Vec<&str>, _> = command.parts().map(std::str::from_utf8).collect();
-            let parts = parts.map_err(|error| NodeFault::unreachable("not UTF-8").with_source(error))?;
+            let parts =
+                parts.map_err(|error| NodeFault::unreachable("not UTF-8").with_source(error))?;
             if self.refuses(&parts) {
                 return Err(NodeFault::refused("ERR", "ERR syntax error"));
             }
@@ -76,7 +88,9 @@ fn reply_from(reply: redsync_testkit::Reply) -> Result<Reply, NodeFault> {
         ServerReply::Nil => Reply::Nil,
         ServerReply::Int(number) => Reply::Int(number),
         ServerReply::Text(text) | ServerReply::Status(text) => Reply::Text(text.into_bytes()),
-        ServerReply::Array(list) => Reply::Array(list.into_iter().map(reply_from).collect::<Result<_, _>>()?),
+        ServerReply::Array(list) => {
+            Reply::Array(list.into_iter().map(reply_from).collect::<Result<_, _>>()?)
+        }
         ServerReply::Error(error) => {
             let code = error.split(' ').next().unwrap_or_default().to_owned();
             return Err(NodeFault::refused(code, error));

@@ -37,8 +37,17 @@ impl Subscriptions {
         let (confirmed, confirmation) = oneshot::channel();
         {
             let mut channels = self.channels.lock().unwrap();
-            channels.insert(channel.to_owned(), Channel { messages, confirmed: Some(confirmed) });
-            let command = format!("*2\r\n$9\r\nSUBSCRIBE\r\n${}\r\n{channel}\r\n", channel.len());
+            channels.insert(
+                channel.to_owned(),
+                Channel {
+                    messages,
+                    confirmed: Some(confirmed),
+                },
+            );
+            let command = format!(
+                "*2\r\n$9\r\nSUBSCRIBE\r\n${}\r\n{channel}\r\n",
+                channel.len()
+            );
             (&self.socket)
                 .write_all(command.as_bytes())
                 .map_err(|error| NodeFault::disconnected("the socket broke").with_source(error))?;
@@ -59,14 +68,20 @@ impl Drop for Subscriptions {
 fn read_on(mut socket: BufReader<UnixStream>, channels: &Mutex<HashMap<String, Channel>>) {
     while let Ok([kind, channel, payload]) = read_push(&mut socket) {
         let mut channels = channels.lock().unwrap();
-        let Some(channel) = channels.get_mut(&*String::from_utf8_lossy(&channel)) else { continue };
+        let Some(channel) = channels.get_mut(&*String::from_utf8_lossy(&channel)) else {
+            continue;
+        };
         match &*kind {
             b"subscribe" => drop(channel.confirmed.take().map(|confirmed| confirmed.send(()))),
             b"message" => channel.messages.message(&payload),
             _ => {}
         }
     }
-    channels.lock().unwrap().values().for_each(|channel| channel.messages.interrupted());
+    channels
+        .lock()
+        .unwrap()
+        .values()
+        .for_each(|channel| channel.messages.interrupted());
 }
 
 /// Reads an array of three elements: bulk strings, or a number at the end.
@@ -81,7 +96,10 @@ fn read_push(socket: &mut BufReader<UnixStream>) -> io::Result<[Vec<u8>; 3]> {
         line.clear();
         socket.read_line(&mut line)?;
         if let Some(length) = line.strip_prefix('$') {
-            let length: usize = length.trim_end().parse().map_err(|_| io::ErrorKind::InvalidData)?;
+            let length: usize = length
+                .trim_end()
+                .parse()
+                .map_err(|_| io::ErrorKind::InvalidData)?;
             part.resize(length + 2, 0);
             socket.read_exact(part)?;
             part.truncate(length);

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{
-    Acquired, Claim, Entered, Expiry, Extended, IfFree, Look, Node, NodeFault, Place, Placed, Proposal,
-    Succession,
+    Acquired, Claim, Entered, Expiry, Extended, IfFree, Look, Node, NodeFault, Place, Placed,
+    Proposal, Succession,
 };
 use redsync::{Fence, LockName};
 
@@ -30,7 +30,12 @@ impl Fences {
     pub(super) fn misreport(&self, defect: Defect, name: &LockName, fence: Fence) -> Fence {
         let number = match defect {
             Defect::CountsNothing => {
-                return *self.first_reported.lock().unwrap().entry(name.clone()).or_insert(fence);
+                return *self
+                    .first_reported
+                    .lock()
+                    .unwrap()
+                    .entry(name.clone())
+                    .or_insert(fence);
             }
             Defect::StartsCountersAtTheProposal => fence.as_u64() - self.offset(name),
             Defect::KeepsFencesIn14Digits => (fence.as_u64() + 50) / 100 * 100,
@@ -40,14 +45,21 @@ impl Fences {
     }
 
     fn offset(&self, name: &LockName) -> u64 {
-        self.offsets.lock().unwrap().get(name).copied().unwrap_or_default()
+        self.offsets
+            .lock()
+            .unwrap()
+            .get(name)
+            .copied()
+            .unwrap_or_default()
     }
 }
 
 impl WrongNode {
     /// Returns the claim with the proposal that the node understands.
     pub(super) fn misread_proposal(&self, request: Request, mut claim: Claim) -> Claim {
-        let (Some(proposal), fences) = (&mut claim.fence, &self.notes.fences) else { return claim };
+        let (Some(proposal), fences) = (&mut claim.fence, &self.notes.fences) else {
+            return claim;
+        };
         let name = &claim.name;
         match (self.defect, request) {
             (Defect::IgnoresProposals, Request::Acquire | Request::Enter)
@@ -66,8 +78,9 @@ impl WrongNode {
             }
             (Defect::UsesDoNotRenewCounters, _) => {
                 let mut first_kept = fences.first_kept.lock().unwrap();
-                let (since, kept) =
-                    *first_kept.entry(name.clone()).or_insert((Instant::now(), proposal.retention));
+                let (since, kept) = *first_kept
+                    .entry(name.clone())
+                    .or_insert((Instant::now(), proposal.retention));
                 proposal.retention = kept.saturating_sub(since.elapsed());
             }
             (Defect::KeepsCountersForTheLongestRetention, _) => {
@@ -124,12 +137,21 @@ impl WrongNode {
             (Defect::ReturnsAFenceForUnfencedRequests, Acquired::Granted(_), _) => {
                 self.inner.inspect(&claim.name).await?.fence
             }
-            (Defect::ReturnsThePreviousFence, Acquired::Granted(Some(fence)), _) => Some(preceding(*fence)),
-            (Defect::StartsCountersAtTheProposal, Acquired::Granted(Some(fence)), Some(proposal))
-                if before.fence.is_none() =>
-            {
+            (Defect::ReturnsThePreviousFence, Acquired::Granted(Some(fence)), _) => {
+                Some(preceding(*fence))
+            }
+            (
+                Defect::StartsCountersAtTheProposal,
+                Acquired::Granted(Some(fence)),
+                Some(proposal),
+            ) if before.fence.is_none() => {
                 let offset = fence.as_u64().saturating_sub(proposal.fence.as_u64());
-                self.notes.fences.offsets.lock().unwrap().insert(claim.name.clone(), offset);
+                self.notes
+                    .fences
+                    .offsets
+                    .lock()
+                    .unwrap()
+                    .insert(claim.name.clone(), offset);
                 Some(*fence)
             }
             (_, Acquired::Granted(fence), _) => *fence,
@@ -138,7 +160,9 @@ impl WrongNode {
         if let Some(fence) = reported {
             self.raise_similar_names(&claim.name, fence).await?;
         }
-        Ok(Acquired::Granted(reported.map(|fence| self.misreport_fence(&claim.name, fence))))
+        Ok(Acquired::Granted(
+            reported.map(|fence| self.misreport_fence(&claim.name, fence)),
+        ))
     }
 
     pub(super) async fn extend_counting(
@@ -148,9 +172,14 @@ impl WrongNode {
     ) -> Result<Extended, NodeFault> {
         let name = claim.name.clone();
         let before = self.inner.inspect(&name).await?;
-        let is_own = before.holder.as_ref().is_some_and(|holder| holder.token() == claim.token.as_str());
+        let is_own = before
+            .holder
+            .as_ref()
+            .is_some_and(|holder| holder.token() == claim.token.as_str());
         match (self.defect, claim.fence) {
-            (Defect::ExtendLowers, Some(proposal)) if is_own && before.fence > Some(proposal.fence) => {
+            (Defect::ExtendLowers, Some(proposal))
+                if is_own && before.fence > Some(proposal.fence) =>
+            {
                 self.forget_counter(&name).await?;
             }
             (Defect::RetakeDoesNotRaise, _) if before.holder.is_none() => claim.fence = None,
@@ -163,11 +192,15 @@ impl WrongNode {
             }
             (Defect::ExtendRaisesTheCounterOfAFreeName, Extended::NotHeld, Some(_)) => {
                 self.inner.extend(&claim, IfFree::Retake).await?;
-                self.inner.release(&name, &claim.token, Succession::Barging).await?;
+                self.inner
+                    .release(&name, &claim.token, Succession::Barging)
+                    .await?;
             }
             (_, Extended::Extended(Some(fence)), _) => {
                 self.raise_similar_names(&name, *fence).await?;
-                return Ok(Extended::Extended(Some(self.misreport_fence(&name, *fence))));
+                return Ok(Extended::Extended(Some(
+                    self.misreport_fence(&name, *fence),
+                )));
             }
             _ => {}
         }
@@ -183,10 +216,13 @@ impl WrongNode {
         let name = &places[0].claim.name;
         let asks = |place: &Place| place.claim.fence.is_some();
         let holds = |place: &Place| {
-            look.holder.as_ref().is_some_and(|holder| holder.token() == place.claim.token.as_str())
+            look.holder
+                .as_ref()
+                .is_some_and(|holder| holder.token() == place.claim.token.as_str())
         };
         let is_again = places.iter().any(|place| asks(place) && holds(place));
-        let is_queued = look.holder.is_some() && places.iter().any(|place| asks(place) && !holds(place));
+        let is_queued =
+            look.holder.is_some() && places.iter().any(|place| asks(place) && !holds(place));
         match self.defect {
             Defect::EnterCountsForTheHolderAgain if is_again => self.count_once_more(name).await,
             Defect::QueueingCounts if is_queued => self.count_once_more(name).await,
@@ -203,8 +239,12 @@ impl WrongNode {
         succession: Succession,
     ) -> Result<(), NodeFault> {
         match self.defect {
-            Defect::ReleaseForgetsTheCounter if look.waiting == 0 => self.forget_counter(name).await,
-            Defect::HandOverForgetsTheCounter if look.waiting > 0 => self.forget_counter(name).await,
+            Defect::ReleaseForgetsTheCounter if look.waiting == 0 => {
+                self.forget_counter(name).await
+            }
+            Defect::HandOverForgetsTheCounter if look.waiting > 0 => {
+                self.forget_counter(name).await
+            }
             Defect::BargingCounts if succession == Succession::Barging && look.waiting > 0 => {
                 self.count_once_more(name).await
             }
@@ -222,9 +262,12 @@ impl WrongNode {
     pub(super) fn misreport_fences(&self, places: &[Place], entered: &mut Entered) {
         for (place, placed) in places.iter().zip(&mut entered.places) {
             match placed {
-                Placed::Granted(Some(fence)) => *fence = self.misreport_fence(&place.claim.name, *fence),
+                Placed::Granted(Some(fence)) => {
+                    *fence = self.misreport_fence(&place.claim.name, *fence)
+                }
                 Placed::Granted(fence @ None)
-                    if self.defect == Defect::HandsOverTheLastFenceAgain && place.claim.fence.is_some() =>
+                    if self.defect == Defect::HandsOverTheLastFenceAgain
+                        && place.claim.fence.is_some() =>
                 {
                     *fence = Some(Fence::MAX);
                 }
@@ -245,18 +288,30 @@ impl WrongNode {
     }
 
     /// Raises the counter of a held lock.
-    async fn raise_counter(&self, name: &LockName, fence: Fence) -> Result<Option<Fence>, NodeFault> {
-        self.extend_for_the_holder(name, Proposal::new(fence, RETENTION)).await?;
+    async fn raise_counter(
+        &self,
+        name: &LockName,
+        fence: Fence,
+    ) -> Result<Option<Fence>, NodeFault> {
+        self.extend_for_the_holder(name, Proposal::new(fence, RETENTION))
+            .await?;
         Ok(self.inner.inspect(name).await?.fence)
     }
 
     /// Deletes the counter of a held lock.
     async fn forget_counter(&self, name: &LockName) -> Result<(), NodeFault> {
-        self.extend_for_the_holder(name, Proposal::new(Fence::MIN, Duration::ZERO)).await
+        self.extend_for_the_holder(name, Proposal::new(Fence::MIN, Duration::ZERO))
+            .await
     }
 
-    async fn extend_for_the_holder(&self, name: &LockName, proposal: Proposal) -> Result<(), NodeFault> {
-        let Some(holder) = self.inner.inspect(name).await?.holder else { return Ok(()) };
+    async fn extend_for_the_holder(
+        &self,
+        name: &LockName,
+        proposal: Proposal,
+    ) -> Result<(), NodeFault> {
+        let Some(holder) = self.inner.inspect(name).await?.holder else {
+            return Ok(());
+        };
         if let Ok(expiry) = Expiry::new(time_left(&holder)) {
             let claim = Claim::new(name.clone(), token_of(&holder), expiry).fenced(proposal);
             self.inner.extend(&claim, IfFree::Leave).await?;
@@ -271,11 +326,16 @@ impl WrongNode {
         }
         let similar_names = {
             let mut similar_names = self.notes.fences.similar_names.lock().unwrap();
-            let similar_names = similar_names.entry(name.as_str().replace(['{', '}'], "")).or_default();
+            let similar_names = similar_names
+                .entry(name.as_str().replace(['{', '}'], ""))
+                .or_default();
             similar_names.insert(name.clone());
             similar_names.clone()
         };
-        for similar_name in similar_names.iter().filter(|similar_name| *similar_name != name) {
+        for similar_name in similar_names
+            .iter()
+            .filter(|similar_name| *similar_name != name)
+        {
             self.raise_counter(similar_name, fence).await?;
         }
         Ok(())

@@ -28,16 +28,23 @@ impl WrongNode {
             Defect::ListsNoFences => page.locks.iter_mut().for_each(|lock| lock.fence = None),
             Defect::ListsTheLastHolders => {
                 let last = self.notes.last_holders.lock().unwrap();
-                let gone = last.iter().filter(|(name, _)| search.pattern.matches(name.as_str()));
+                let gone = last
+                    .iter()
+                    .filter(|(name, _)| search.pattern.matches(name.as_str()));
                 let listed = |(name, token): (&redsync::LockName, &Token)| {
-                    Listed::new(name.clone(), Holder::new(token.as_str(), TimeLeft::For(Duration::ZERO)), 0)
+                    Listed::new(
+                        name.clone(),
+                        Holder::new(token.as_str(), TimeLeft::For(Duration::ZERO)),
+                        0,
+                    )
                 };
                 page = Page::new(gone.map(listed).collect(), None);
             }
             Defect::ListProlongs => {
                 for lock in &page.locks {
                     let longer = super::time_left(&lock.holder) + Duration::from_millis(200);
-                    let longer = redsync::node::Expiry::new(longer).unwrap_or(redsync::node::Expiry::MAX);
+                    let longer =
+                        redsync::node::Expiry::new(longer).unwrap_or(redsync::node::Expiry::MAX);
                     self.prolong(&lock.name, &lock.holder, longer).await?;
                 }
             }

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use redsync::inspect::{Holder, Search, TimeLeft};
 use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Expiry, Extended, IfFree, Listener, Look, MemoryNode, Node,
-    NodeFault, Page, Place, Released, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Expiry, Extended, IfFree, Listener, Look,
+    MemoryNode, Node, NodeFault, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 use tokio::task::yield_now;
@@ -52,7 +52,11 @@ struct Notes {
 
 impl WrongNode {
     pub(crate) fn new(defect: Defect) -> Self {
-        Self { defect, inner: MemoryNode::new(), notes: Arc::default() }
+        Self {
+            defect,
+            inner: MemoryNode::new(),
+            notes: Arc::default(),
+        }
     }
 
     async fn acquire(&self, claim: Claim) -> Result<Acquired, NodeFault> {
@@ -61,16 +65,23 @@ impl WrongNode {
             return Ok(acquired);
         }
         let holder = self.inner.inspect(&claim.name).await?.holder;
-        let is_own = holder.as_ref().is_some_and(|holder| holder.token() == claim.token.as_str());
+        let is_own = holder
+            .as_ref()
+            .is_some_and(|holder| holder.token() == claim.token.as_str());
         match (self.defect, holder) {
             (Defect::GrantsEveryone, _) => return self.put(&claim).await,
-            (Defect::ReturnsGrantedToEveryone, Some(_)) if !is_own => return Ok(Acquired::Granted(None)),
+            (Defect::ReturnsGrantedToEveryone, Some(_)) if !is_own => {
+                return Ok(Acquired::Granted(None));
+            }
             (Defect::ChecksAndTakesInTwoSteps, None) => {
                 sleep(Duration::from_millis(1)).await;
                 return self.put(&claim).await;
             }
             (Defect::NamesAWrongHolder, Some(holder)) if !is_own => {
-                return Ok(Acquired::Taken(Holder::new("wrong-holder", holder.time_left())));
+                return Ok(Acquired::Taken(Holder::new(
+                    "wrong-holder",
+                    holder.time_left(),
+                )));
             }
             (Defect::RefusalRestartsTheHoldersExpiry, Some(holder)) if !is_own => {
                 self.prolong(&claim.name, &holder, claim.expiry).await?;
@@ -81,8 +92,12 @@ impl WrongNode {
                 self.inner.extend(&unfenced(&claim), IfFree::Leave).await?;
                 return Ok(acquired);
             }
-            (Defect::RefusesTheHolder, Some(holder)) if is_own => return Ok(Acquired::Taken(holder)),
-            (Defect::KeepsTheOldExpiryOnReacquire, Some(_)) if is_own => return Ok(Acquired::Granted(None)),
+            (Defect::RefusesTheHolder, Some(holder)) if is_own => {
+                return Ok(Acquired::Taken(holder));
+            }
+            (Defect::KeepsTheOldExpiryOnReacquire, Some(_)) if is_own => {
+                return Ok(Acquired::Granted(None));
+            }
             (Defect::RefusesTheLongestExpiryButGrantsIt, None) if claim.expiry == Expiry::MAX => {
                 self.inner.acquire(&claim).await?;
                 return Err(NodeFault::refused("ERR", "too long"));
@@ -103,15 +118,23 @@ impl WrongNode {
     async fn extend(&self, claim: Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
         let mut claim = self.misread_proposal(Request::Extend, self.misread_claim(claim).await?);
         let holder = self.inner.inspect(&claim.name).await?.holder;
-        let is_own = holder.as_ref().is_some_and(|holder| holder.token() == claim.token.as_str());
+        let is_own = holder
+            .as_ref()
+            .is_some_and(|holder| holder.token() == claim.token.as_str());
         match (self.defect, holder, if_free) {
-            (Defect::RefusesToRetakeForReaders, Some(holder), IfFree::Retake) if is_read(&holder) => {
+            (Defect::RefusesToRetakeForReaders, Some(holder), IfFree::Retake)
+                if is_read(&holder) =>
+            {
                 return Ok(Extended::HeldByAnother(holder));
             }
             (Defect::ChecksAndRetakesInTwoSteps, None, IfFree::Retake) => {
                 sleep(Duration::from_millis(1)).await;
                 self.put(&unfenced(&claim)).await?;
-                return self.inner.extend(&claim, IfFree::Leave).await.map(|_| Extended::Retaken);
+                return self
+                    .inner
+                    .extend(&claim, IfFree::Leave)
+                    .await
+                    .map(|_| Extended::Retaken);
             }
             (Defect::ExtendIsNotOwnerChecked, Some(holder), IfFree::Leave) => {
                 claim.token = token_of(&holder);
@@ -122,19 +145,24 @@ impl WrongNode {
             {
                 claim.expiry = Expiry::new(time_left(&holder)).unwrap();
             }
-            (Defect::ExtendDoesNothing, Some(_), _) if is_own => return Ok(Extended::Extended(None)),
+            (Defect::ExtendDoesNothing, Some(_), _) if is_own => {
+                return Ok(Extended::Extended(None));
+            }
             (Defect::ExtendGrantsFreeNames, None, IfFree::Leave) => {
                 return self.put(&claim).await.map(|_| Extended::Extended(None));
             }
             (Defect::ExtendRevivesItsLastHolder, None, IfFree::Leave)
-                if self.notes.last_holders.lock().unwrap().get(&claim.name) == Some(&claim.token) =>
+                if self.notes.last_holders.lock().unwrap().get(&claim.name)
+                    == Some(&claim.token) =>
             {
                 return self.put(&claim).await.map(|_| Extended::Extended(None));
             }
             (Defect::RetakeTakesAnothersLease, Some(_), IfFree::Retake) if !is_own => {
                 return self.put(&claim).await.map(|_| Extended::Retaken);
             }
-            (Defect::RetakeOnlyClaimsSuccess, None, IfFree::Retake) => return Ok(Extended::Retaken),
+            (Defect::RetakeOnlyClaimsSuccess, None, IfFree::Retake) => {
+                return Ok(Extended::Retaken);
+            }
             (Defect::RetakenLeasesNeverEnd, None, IfFree::Retake) => {
                 claim.expiry = Expiry::MAX;
                 return self.inner.extend(&claim, if_free).await;
@@ -163,15 +191,22 @@ impl WrongNode {
         let (name, token) = self.misread(name, token).await?;
         match (self.defect, self.inner.inspect(&name).await?.holder) {
             (Defect::ReleaseIsNotOwnerChecked, Some(holder)) => {
-                return self.inner.release(&name, &token_of(&holder), succession).await;
+                return self
+                    .inner
+                    .release(&name, &token_of(&holder), succession)
+                    .await;
             }
             (Defect::OneReaderEndsAllLeases, Some(holder)) if is_read(&holder) => {
                 for reader in self.inner.inspect(&name).await?.readers {
-                    self.inner.release(&name, &token_of(&reader), succession).await?;
+                    self.inner
+                        .release(&name, &token_of(&reader), succession)
+                        .await?;
                 }
                 return Ok(Released::Released);
             }
-            (Defect::ReleaseOnlyClaimsSuccess, Some(holder)) if holder.token() == token.as_str() => {
+            (Defect::ReleaseOnlyClaimsSuccess, Some(holder))
+                if holder.token() == token.as_str() =>
+            {
                 return Ok(Released::Released);
             }
             (Defect::ReleaseAlwaysReturnsReleased, None) => return Ok(Released::Released),
@@ -186,12 +221,15 @@ impl WrongNode {
     }
 
     async fn inspect(&self, name: LockName) -> Result<Look, NodeFault> {
-        let (name, _) = self.misread(name, Token::from_text("absent-token").unwrap()).await?;
+        let (name, _) = self
+            .misread(name, Token::from_text("absent-token").unwrap())
+            .await?;
         let mut look = self.look(&name).await?;
         look.holder = match (self.defect, look.holder) {
             (Defect::InspectProlongs, Some(holder)) => {
                 let longer = time_left(&holder) + Duration::from_millis(200);
-                self.prolong(&name, &holder, Expiry::new(longer).unwrap_or(Expiry::MAX)).await?;
+                self.prolong(&name, &holder, Expiry::new(longer).unwrap_or(Expiry::MAX))
+                    .await?;
                 Some(holder)
             }
             (Defect::InspectOmitsTheTime, Some(holder)) => {
@@ -207,7 +245,12 @@ impl WrongNode {
     }
 
     /// Extends the lease of the current holder to `expiry`.
-    async fn prolong(&self, name: &LockName, holder: &Holder, expiry: Expiry) -> Result<(), NodeFault> {
+    async fn prolong(
+        &self,
+        name: &LockName,
+        holder: &Holder,
+        expiry: Expiry,
+    ) -> Result<(), NodeFault> {
         let prolonged = Claim::new(name.clone(), token_of(holder), expiry);
         self.inner.extend(&prolonged, IfFree::Leave).await.map(drop)
     }
@@ -215,21 +258,38 @@ impl WrongNode {
     /// Grants the lease even if another token holds it.
     async fn put(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
         if let Some(holder) = self.inner.inspect(&claim.name).await?.holder {
-            self.inner.release(&claim.name, &token_of(&holder), Succession::Barging).await?;
+            self.inner
+                .release(&claim.name, &token_of(&holder), Succession::Barging)
+                .await?;
         }
         self.inner.acquire(claim).await
     }
 
     async fn note_grant(&self, claim: &Claim) -> Result<(), NodeFault> {
         let Claim { name, token, .. } = claim.clone();
-        self.notes.last_holders.lock().unwrap().insert(name.clone(), token.clone());
+        self.notes
+            .last_holders
+            .lock()
+            .unwrap()
+            .insert(name.clone(), token.clone());
         let joined = format!("{name}{token}");
-        self.notes.by_name_and_token.lock().unwrap().insert(joined, (name.clone(), token.clone()));
-        let former = self.notes.by_token.lock().unwrap().insert(token.clone(), name.clone());
+        self.notes
+            .by_name_and_token
+            .lock()
+            .unwrap()
+            .insert(joined, (name.clone(), token.clone()));
+        let former = self
+            .notes
+            .by_token
+            .lock()
+            .unwrap()
+            .insert(token.clone(), name.clone());
         if let Some(former) =
             former.filter(|former| self.defect == Defect::KnowsOneNamePerToken && *former != name)
         {
-            self.inner.release(&former, &token, Succession::HandOver).await?;
+            self.inner
+                .release(&former, &token, Succession::HandOver)
+                .await?;
         }
         Ok(())
     }
@@ -240,13 +300,19 @@ impl WrongNode {
         let millis = match self.defect {
             Defect::LeasesNeverEnd => Expiry::MAX.as_millis(),
             Defect::EndsLeasesEarly if millis < 10_000 => millis.div_ceil(10),
-            Defect::RoundsExpiriesUpToSeconds => millis.next_multiple_of(1_000).min(Expiry::MAX.as_millis()),
+            Defect::RoundsExpiriesUpToSeconds => {
+                millis.next_multiple_of(1_000).min(Expiry::MAX.as_millis())
+            }
             Defect::KeepsExpiriesIn32Bits => (millis & u64::from(u32::MAX)).max(1),
             Defect::TakesTheShortestExpiryForNone if millis == 1 => Expiry::MAX.as_millis(),
             _ => millis,
         };
         let (name, token) = self.misread(claim.name, claim.token).await?;
-        let mut misread = Claim::new(name, token, Expiry::new(Duration::from_millis(millis)).unwrap());
+        let mut misread = Claim::new(
+            name,
+            token,
+            Expiry::new(Duration::from_millis(millis)).unwrap(),
+        );
         misread.fence = claim.fence;
         Ok(misread)
     }
@@ -261,7 +327,10 @@ impl WrongNode {
                 Err(NodeFault::refused("ERR", "unusual name"))
             }
             Defect::CutsNames if name.as_str().len() > 1_000 => {
-                let end = (0..=1_000).rev().find(|&end| name.as_str().is_char_boundary(end)).unwrap();
+                let end = (0..=1_000)
+                    .rev()
+                    .find(|&end| name.as_str().is_char_boundary(end))
+                    .unwrap();
                 Ok((named(&name.as_str()[..end]), token))
             }
             Defect::RefusesLongTokens if token.as_str().len() > 255 => {
@@ -273,15 +342,24 @@ impl WrongNode {
                 Ok((name, Token::from_text(text).unwrap()))
             }
             Defect::TakesAPrefixForTheToken => match self.inner.inspect(&name).await?.holder {
-                Some(holder) if holder.token().starts_with(token.as_str()) => Ok((name, token_of(&holder))),
+                Some(holder) if holder.token().starts_with(token.as_str()) => {
+                    Ok((name, token_of(&holder)))
+                }
                 _ => Ok((name, token)),
             },
             Defect::FindsLeasesByNameAndTokenInOne => {
-                let found =
-                    self.notes.by_name_and_token.lock().unwrap().get(&format!("{name}{token}")).cloned();
+                let found = self
+                    .notes
+                    .by_name_and_token
+                    .lock()
+                    .unwrap()
+                    .get(&format!("{name}{token}"))
+                    .cloned();
                 Ok(found.unwrap_or((name, token)))
             }
-            Defect::BreaksWhenAnAnswerIsDropped if self.notes.broken.lock().unwrap().contains(&name) => {
+            Defect::BreaksWhenAnAnswerIsDropped
+                if self.notes.broken.lock().unwrap().contains(&name) =>
+            {
                 Err(NodeFault::nonsense("an answer was dropped"))
             }
             Defect::Faults => Err(NodeFault::unreachable("connection refused")),
@@ -308,7 +386,10 @@ impl WrongNode {
             });
         }
         if self.defect == Defect::BreaksWhenAnAnswerIsDropped {
-            let mut unanswered = Unanswered { notes: Arc::clone(&self.notes), name: Some(name.clone()) };
+            let mut unanswered = Unanswered {
+                notes: Arc::clone(&self.notes),
+                name: Some(name.clone()),
+            };
             return Box::pin(async move {
                 yield_now().await;
                 let answer = step.await;
@@ -328,7 +409,11 @@ impl Node for WrongNode {
                 Defect::IdentityIsNewEachTime => Ok(format!("wrong {count}")),
                 Defect::IdentityIsEmpty => Ok(String::new()),
                 _ => {
-                    self.misread(LockName::new("any").unwrap(), Token::from_text("any").unwrap()).await?;
+                    self.misread(
+                        LockName::new("any").unwrap(),
+                        Token::from_text("any").unwrap(),
+                    )
+                    .await?;
                     self.inner.identity().await
                 }
             }
@@ -338,7 +423,9 @@ impl Node for WrongNode {
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         let count = self.notes.identities.fetch_add(1, Ordering::Relaxed);
         let uptime = match self.defect {
-            Defect::UptimeShrinks => Uptime::AtLeast(Duration::from_secs(1_000_u64.saturating_sub(count))),
+            Defect::UptimeShrinks => {
+                Uptime::AtLeast(Duration::from_secs(1_000_u64.saturating_sub(count)))
+            }
             Defect::HasNoUptime => Uptime::Unknown,
             _ => return self.inner.uptime(name),
         };
@@ -347,37 +434,47 @@ impl Node for WrongNode {
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
         match self.defect {
-            Defect::HealthWarningsOfManyLines => Box::pin(async { Ok(vec!["first\nsecond".into()]) }),
+            Defect::HealthWarningsOfManyLines => {
+                Box::pin(async { Ok(vec!["first\nsecond".into()]) })
+            }
             _ => self.inner.health_warnings(),
         }
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
         let (node, claim) = (self.clone(), claim.clone());
-        self.answer(Defect::AppliesDroppedAcquiresLate, &claim.name.clone(), async move {
-            node.acquire(claim).await
-        })
+        self.answer(
+            Defect::AppliesDroppedAcquiresLate,
+            &claim.name.clone(),
+            async move { node.acquire(claim).await },
+        )
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
         let (node, claim) = (self.clone(), claim.clone());
-        self.answer(Defect::AppliesDroppedExtendsLate, &claim.name.clone(), async move {
-            node.extend(claim, if_free).await
-        })
+        self.answer(
+            Defect::AppliesDroppedExtendsLate,
+            &claim.name.clone(),
+            async move { node.extend(claim, if_free).await },
+        )
     }
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
         let (node, client, places) = (self.clone(), client.clone(), places.to_vec());
-        self.answer(Defect::AppliesDroppedEntersLate, &places[0].claim.name.clone(), async move {
-            node.enter(client, places).await
-        })
+        self.answer(
+            Defect::AppliesDroppedEntersLate,
+            &places[0].claim.name.clone(),
+            async move { node.enter(client, places).await },
+        )
     }
 
     fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
         let (node, client, place) = (self.clone(), client.clone(), place.clone());
-        self.answer(Defect::AppliesDroppedEntersLate, &place.claim.name.clone(), async move {
-            node.yield_lease(client, place).await
-        })
+        self.answer(
+            Defect::AppliesDroppedEntersLate,
+            &place.claim.name.clone(),
+            async move { node.yield_lease(client, place).await },
+        )
     }
 
     fn release<'a>(

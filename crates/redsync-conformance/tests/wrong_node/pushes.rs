@@ -32,7 +32,12 @@ impl Pushes {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<dyn Listener>> {
-        self.by_client.lock().unwrap().values().filter_map(|relay| relay.listener.upgrade()).collect()
+        self.by_client
+            .lock()
+            .unwrap()
+            .values()
+            .filter_map(|relay| relay.listener.upgrade())
+            .collect()
     }
 }
 
@@ -43,7 +48,9 @@ thread_local! {
 /// Returns the answer of the memory node, which is ready at once. Suppresses pushes meanwhile.
 pub(super) fn silently<T>(answer: Answer<'_, T>) -> Result<T, NodeFault> {
     IS_SILENT.set(true);
-    let answer = answer.now_or_never().expect("a memory node answers when it is asked");
+    let answer = answer
+        .now_or_never()
+        .expect("a memory node answers when it is asked");
     IS_SILENT.set(false);
     answer
 }
@@ -51,16 +58,30 @@ pub(super) fn silently<T>(answer: Answer<'_, T>) -> Result<T, NodeFault> {
 impl WrongNode {
     pub(super) fn listen_to_inner(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         let notes = Arc::downgrade(&self.notes);
-        let relay = Arc::new(Relay { defect: self.defect, notes, listener });
+        let relay = Arc::new(Relay {
+            defect: self.defect,
+            notes,
+            listener,
+        });
         let weak = Arc::downgrade(&relay);
         self.inner.listen(client, weak);
-        self.notes.pushes.by_client.lock().unwrap().insert(client.clone(), relay);
+        self.notes
+            .pushes
+            .by_client
+            .lock()
+            .unwrap()
+            .insert(client.clone(), relay);
     }
 
     /// Drops relays whose listener has ended.
     pub(super) fn drop_ended_listeners(&self) {
         let is_there = |relay: &Relay| relay.listener.strong_count() > 0;
-        self.notes.pushes.by_client.lock().unwrap().retain(|_, relay| is_there(relay));
+        self.notes
+            .pushes
+            .by_client
+            .lock()
+            .unwrap()
+            .retain(|_, relay| is_there(relay));
     }
 }
 
@@ -72,8 +93,12 @@ struct Relay {
 
 impl Listener for Relay {
     fn granted(&self, grant: Grant) {
-        let (Some(listener), Some(notes)) = (self.listener.upgrade(), self.notes.upgrade()) else { return };
-        let fence = grant.fence.map(|fence| notes.fences.misreport(self.defect, &grant.name, fence));
+        let (Some(listener), Some(notes)) = (self.listener.upgrade(), self.notes.upgrade()) else {
+            return;
+        };
+        let fence = grant
+            .fence
+            .map(|fence| notes.fences.misreport(self.defect, &grant.name, fence));
         let grant = grant.fenced(fence);
         match self.defect {
             _ if IS_SILENT.get() => {}
@@ -85,14 +110,22 @@ impl Listener for Relay {
                 listener.granted(grant);
             }
             Defect::PushesToOtherClients => {
-                notes.pushes.all().iter().for_each(|listener| listener.granted(grant.clone()));
+                notes
+                    .pushes
+                    .all()
+                    .iter()
+                    .for_each(|listener| listener.granted(grant.clone()));
             }
             Defect::PushesToWaitersThatLeft => {
                 let left: Vec<_> = {
                     let left = notes.pushes.left.lock().unwrap();
-                    left.iter().filter(|(_, other)| other.name == grant.name).cloned().collect()
+                    left.iter()
+                        .filter(|(_, other)| other.name == grant.name)
+                        .cloned()
+                        .collect()
                 };
-                left.into_iter().for_each(|(client, grant)| notes.pushes.push(&client, grant));
+                left.into_iter()
+                    .for_each(|(client, grant)| notes.pushes.push(&client, grant));
                 listener.granted(grant);
             }
             Defect::ReadsGrantsToTheFirstColon => listener.granted(reread(&grant)),
@@ -101,12 +134,18 @@ impl Listener for Relay {
     }
 
     fn freed(&self, name: LockName) {
-        let (Some(listener), Some(notes)) = (self.listener.upgrade(), self.notes.upgrade()) else { return };
+        let (Some(listener), Some(notes)) = (self.listener.upgrade(), self.notes.upgrade()) else {
+            return;
+        };
         match self.defect {
             _ if IS_SILENT.get() => {}
             Defect::BargingPushesNothing => {}
             Defect::BargingPushesToAll => {
-                notes.pushes.all().iter().for_each(|listener| listener.freed(name.clone()));
+                notes
+                    .pushes
+                    .all()
+                    .iter()
+                    .for_each(|listener| listener.freed(name.clone()));
             }
             _ => listener.freed(name),
         }
@@ -129,8 +168,14 @@ impl std::fmt::Debug for Relay {
 fn reread(grant: &Grant) -> Grant {
     let text = format!("{}:{}:{}", grant.round, grant.token, grant.name);
     let mut parts = text.splitn(3, ':');
-    let round = parts.next().and_then(|round| round.parse().ok()).unwrap_or_default();
-    let (token, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let round = parts
+        .next()
+        .and_then(|round| round.parse().ok())
+        .unwrap_or_default();
+    let (token, name) = (
+        parts.next().unwrap_or_default(),
+        parts.next().unwrap_or_default(),
+    );
     match (Token::from_text(token), LockName::new(name)) {
         (Ok(token), Ok(name)) => Grant::new(name, token, Round::new(round)).fenced(grant.fence),
         _ => grant.clone(),

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use redsync::inspect::{Holder, QueueEntry, TimeLeft};
 use redsync::node::{
-    Claim, ClientId, Entered, Expiry, Grant, IfFree, Look, Node, NodeFault, Place, Placed, Proposal,
-    Released, Round, Succession, Ticket,
+    Claim, ClientId, Entered, Expiry, Grant, IfFree, Look, Node, NodeFault, Place, Placed,
+    Proposal, Released, Round, Succession, Ticket,
 };
 use redsync::{LockName, Token};
 use tokio::time::sleep;
@@ -38,7 +38,11 @@ struct Noted {
 }
 
 impl WrongNode {
-    pub(super) async fn enter(&self, client: ClientId, places: Vec<Place>) -> Result<Entered, NodeFault> {
+    pub(super) async fn enter(
+        &self,
+        client: ClientId,
+        places: Vec<Place>,
+    ) -> Result<Entered, NodeFault> {
         self.drop_ended_listeners();
         let (client, places) = self.misread_places(client, places).await?;
         let name = &places[0].claim.name;
@@ -53,17 +57,22 @@ impl WrongNode {
             }
             (Defect::EnterGrantsFreeNamesToTheCaller, None) => {
                 self.inner.acquire(&unfenced(&places[0].claim)).await?;
-                self.inner.release(name, &places[0].claim.token, Succession::Barging).await?;
+                self.inner
+                    .release(name, &places[0].claim.token, Succession::Barging)
+                    .await?;
                 self.inner.acquire(&places[0].claim).await?;
                 enter().await?
             }
             (Defect::EnterGrantsFreeNamesToTheQueueBefore, None) => {
-                self.inner.release(name, &absent_token(), Succession::HandOver).await?;
+                self.inner
+                    .release(name, &absent_token(), Succession::HandOver)
+                    .await?;
                 enter().await?
             }
             (Defect::EnterRenewsNothing, Some(holder)) if is_one_of_them(holder) => {
                 let entered = enter().await?;
-                self.prolong(name, holder, Expiry::new(time_left(holder)).unwrap()).await?;
+                self.prolong(name, holder, Expiry::new(time_left(holder)).unwrap())
+                    .await?;
                 Entered::new(entered.places, holder.clone(), entered.micros)
             }
             (Defect::EnterRenewsTheHolder, Some(holder)) if !is_one_of_them(holder) => {
@@ -76,7 +85,9 @@ impl WrongNode {
                 enter().await?
             }
             (Defect::EnterPushesNoGrant, _) => silently(enter())?,
-            (Defect::RefusesTheLongestExpiryButQueuesIt, _) if places[0].claim.expiry == Expiry::MAX => {
+            (Defect::RefusesTheLongestExpiryButQueuesIt, _)
+                if places[0].claim.expiry == Expiry::MAX =>
+            {
                 enter().await?;
                 return Err(NodeFault::refused("ERR", "too long"));
             }
@@ -85,7 +96,11 @@ impl WrongNode {
         Ok(self.misreport(&client, &places, entered))
     }
 
-    pub(super) async fn yield_lease(&self, client: ClientId, place: Place) -> Result<Entered, NodeFault> {
+    pub(super) async fn yield_lease(
+        &self,
+        client: ClientId,
+        place: Place,
+    ) -> Result<Entered, NodeFault> {
         self.drop_ended_listeners();
         let (client, mut places) = self.misread_places(client, vec![place]).await?;
         if self.defect == Defect::YieldMovesThePlaceToTheEnd {
@@ -100,7 +115,10 @@ impl WrongNode {
                 self.inner.enter(&client, &places).await?
             }
             (Defect::YieldTakesAnothersLease, Some(holder)) if !is_of(holder, place) => {
-                silently(self.inner.release(name, &token_of(holder), Succession::Barging))?;
+                silently(
+                    self.inner
+                        .release(name, &token_of(holder), Succession::Barging),
+                )?;
                 yield_lease().await?
             }
             (Defect::YieldTakesFreeNames, None) => {
@@ -126,15 +144,29 @@ impl WrongNode {
     ) -> Result<Released, NodeFault> {
         self.drop_ended_listeners();
         let look = self.inner.inspect(name).await?;
-        let queue: Vec<Noted> = look.queue.iter().filter_map(|one| self.noted(name, one)).collect();
-        let own = queue.iter().find(|noted| noted.last.1.claim.token == *token);
-        let is_holder = look.holder.as_ref().is_some_and(|holder| holder.token() == token.as_str());
+        let queue: Vec<Noted> = look
+            .queue
+            .iter()
+            .filter_map(|one| self.noted(name, one))
+            .collect();
+        let own = queue
+            .iter()
+            .find(|noted| noted.last.1.claim.token == *token);
+        let is_holder = look
+            .holder
+            .as_ref()
+            .is_some_and(|holder| holder.token() == token.as_str());
         let release = || self.inner.release(name, token, succession);
         let silently_freed = || silently(self.inner.release(name, token, Succession::Barging));
         if is_holder {
-            let is_brief = |noted: &&Noted| noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1);
-            let skipped = queue.iter().filter(is_brief).filter_map(|noted| noted.last.1.claim.fence);
-            self.miscount_before_release(name, &look, skipped, succession).await?;
+            let is_brief =
+                |noted: &&Noted| noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1);
+            let skipped = queue
+                .iter()
+                .filter(is_brief)
+                .filter_map(|noted| noted.last.1.claim.fence);
+            self.miscount_before_release(name, &look, skipped, succession)
+                .await?;
         }
         match (self.defect, succession) {
             (Defect::HandsOverByTheLatestProposal, Succession::HandOver) if is_holder => {
@@ -150,21 +182,31 @@ impl WrongNode {
                 }
                 release().await
             }
-            (Defect::HandsOverForTheReleasersExpiry | Defect::HandOversNeverEnd, Succession::HandOver)
-                if is_holder =>
-            {
+            (
+                Defect::HandsOverForTheReleasersExpiry | Defect::HandOversNeverEnd,
+                Succession::HandOver,
+            ) if is_holder => {
                 let released = release().await?;
                 let left = Expiry::new(look.holder.as_ref().map(time_left).unwrap_or_default());
                 if let (Some(next), Ok(left)) = (self.inner.inspect(name).await?.holder, left) {
-                    let expiry = if self.defect == Defect::HandOversNeverEnd { Expiry::MAX } else { left };
+                    let expiry = if self.defect == Defect::HandOversNeverEnd {
+                        Expiry::MAX
+                    } else {
+                        left
+                    };
                     self.prolong(name, &next, expiry).await?;
                 }
                 Ok(released)
             }
             (Defect::HandOverShortensReaders, Succession::HandOver) => {
                 let released = release().await?;
-                let reads = |token: &Token| look.readers.iter().any(|it| it.token() == token.as_str());
-                for claim in queue.iter().map(|noted| &noted.last.1.claim).filter(|it| reads(&it.token)) {
+                let reads =
+                    |token: &Token| look.readers.iter().any(|it| it.token() == token.as_str());
+                for claim in queue
+                    .iter()
+                    .map(|noted| &noted.last.1.claim)
+                    .filter(|it| reads(&it.token))
+                {
                     self.inner.extend(&unfenced(claim), IfFree::Leave).await?;
                 }
                 Ok(released)
@@ -172,11 +214,15 @@ impl WrongNode {
             (Defect::FreesBeforeHandingOver, Succession::HandOver) if is_holder => {
                 let released = silently_freed()?;
                 sleep(Duration::from_millis(1)).await;
-                self.inner.release(name, &absent_token(), Succession::HandOver).await?;
+                self.inner
+                    .release(name, &absent_token(), Succession::HandOver)
+                    .await?;
                 Ok(released)
             }
             (Defect::NeverHandsOver, Succession::HandOver) => silently_freed(),
-            (Defect::HandsNoFreeNameOver, Succession::HandOver) if look.holder.is_none() => silently_freed(),
+            (Defect::HandsNoFreeNameOver, Succession::HandOver) if look.holder.is_none() => {
+                silently_freed()
+            }
             (Defect::DoesNotConfirmARemovedPlace, _) => match release().await? {
                 Released::Left => Ok(Released::NotHeld),
                 released => Ok(released),
@@ -185,14 +231,18 @@ impl WrongNode {
             (Defect::LeavingEndsTheHoldersLease, _) if own.is_some() => {
                 let released = release().await?;
                 if let Some(holder) = &look.holder {
-                    self.inner.release(name, &token_of(holder), succession).await?;
+                    self.inner
+                        .release(name, &token_of(holder), succession)
+                        .await?;
                 }
                 Ok(released)
             }
             (Defect::ReleaseKeepsTheHoldersOwnPlace, _) if is_holder => {
                 let released = release().await?;
                 if let Some((client, place)) = own.map(|noted| &noted.last) {
-                    self.inner.enter(client, std::slice::from_ref(place)).await?;
+                    self.inner
+                        .enter(client, std::slice::from_ref(place))
+                        .await?;
                 }
                 Ok(released)
             }
@@ -206,14 +256,19 @@ impl WrongNode {
                 release().await
             }
             (Defect::RenewsNoPlaces, Succession::HandOver) if is_holder => {
-                let is_late =
-                    |noted: &&Noted| noted.since.elapsed() > noted.first.1.claim.expiry.as_duration();
+                let is_late = |noted: &&Noted| {
+                    noted.since.elapsed() > noted.first.1.claim.expiry.as_duration()
+                };
                 for late in queue.iter().filter(is_late) {
-                    self.inner.release(name, &late.last.1.claim.token, Succession::HandOver).await?;
+                    self.inner
+                        .release(name, &late.last.1.claim.token, Succession::HandOver)
+                        .await?;
                 }
                 release().await
             }
-            (Defect::BargingHandsOver, _) => self.inner.release(name, token, Succession::HandOver).await,
+            (Defect::BargingHandsOver, _) => {
+                self.inner.release(name, token, Succession::HandOver).await
+            }
             (Defect::BargingRemovesTheFirstWaiter, Succession::Barging) => {
                 let released = release().await?;
                 if let Some(first) = self.inner.inspect(name).await?.queue.first() {
@@ -224,8 +279,11 @@ impl WrongNode {
             }
             (Defect::PushesToWaitersThatLeft, _) => {
                 let released = release().await?;
-                if let (Released::Left, Some((client, place))) = (&released, own.map(|noted| &noted.last)) {
-                    let grant = Grant::new(name.clone(), token.clone(), place.round).fenced(look.fence);
+                if let (Released::Left, Some((client, place))) =
+                    (&released, own.map(|noted| &noted.last))
+                {
+                    let grant =
+                        Grant::new(name.clone(), token.clone(), place.round).fenced(look.fence);
                     self.notes.pushes.note_left(client.clone(), grant);
                 }
                 Ok(released)
@@ -237,10 +295,14 @@ impl WrongNode {
     /// Returns what the node shows of a lock.
     pub(super) async fn look(&self, name: &LockName) -> Result<Look, NodeFault> {
         let look = self.inner.inspect(name).await?;
-        let at = |one: &QueueEntry, ticket: u64| QueueEntry::new(one.token(), Ticket::from_micros(ticket));
+        let at = |one: &QueueEntry, ticket: u64| {
+            QueueEntry::new(one.token(), Ticket::from_micros(ticket))
+        };
         let (queue, waiting) = match self.defect {
             Defect::InspectHandsFreeNamesOver if look.holder.is_none() && look.waiting > 0 => {
-                self.inner.release(name, &absent_token(), Succession::HandOver).await?;
+                self.inner
+                    .release(name, &absent_token(), Succession::HandOver)
+                    .await?;
                 return self.inner.inspect(name).await;
             }
             Defect::OrdersEqualTicketsByArrival => {
@@ -248,7 +310,8 @@ impl WrongNode {
                 (look.queue.iter().map(asked_for).collect(), look.waiting)
             }
             Defect::ShowsNoOwnersInQueue => {
-                let unowned = |one: &QueueEntry| QueueEntry::new(one.token().replace('@', " "), one.ticket());
+                let unowned =
+                    |one: &QueueEntry| QueueEntry::new(one.token().replace('@', " "), one.ticket());
                 (look.queue.iter().map(unowned).collect(), look.waiting)
             }
             Defect::CountsOnlyReturnedWaiters => {
@@ -256,13 +319,22 @@ impl WrongNode {
                 (look.queue, shown)
             }
             Defect::CountsEachEnter => {
-                let again = self.notes.queues.entered_again.lock().unwrap().get(name).copied();
+                let again = self
+                    .notes
+                    .queues
+                    .entered_again
+                    .lock()
+                    .unwrap()
+                    .get(name)
+                    .copied();
                 (look.queue, look.waiting + again.unwrap_or_default())
             }
             _ => (look.queue, look.waiting),
         };
         let fence = look.fence.map(|fence| self.misreport_fence(name, fence));
-        Ok(Look::new(look.holder, queue, waiting).read_by(look.readers).fenced(fence))
+        Ok(Look::new(look.holder, queue, waiting)
+            .read_by(look.readers)
+            .fenced(fence))
     }
 
     /// Changes the queue wrongly after a refused `acquire`.
@@ -273,25 +345,38 @@ impl WrongNode {
                 self.inner.enter(&ClientId::random(), &[place]).await?;
             }
             Defect::RefusalsTakeThePlaceAway => {
-                self.inner.release(&claim.name, &claim.token, Succession::HandOver).await?;
+                self.inner
+                    .release(&claim.name, &claim.token, Succession::HandOver)
+                    .await?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Returns the holder that the node names to a token without a place while the free name has waiters.
-    pub(super) async fn refuses_other_tokens(&self, claim: &Claim) -> Result<Option<Holder>, NodeFault> {
+    /// Returns the holder that the node names to a token without a place while the free name has
+    /// waiters.
+    pub(super) async fn refuses_other_tokens(
+        &self,
+        claim: &Claim,
+    ) -> Result<Option<Holder>, NodeFault> {
         let look = self.inner.inspect(&claim.name).await?;
-        let first = look.queue.first().filter(|first| first.token() != claim.token.as_str());
+        let first = look
+            .queue
+            .first()
+            .filter(|first| first.token() != claim.token.as_str());
         let is_kept = self.defect == Defect::BargingRefusesOtherTokens && look.holder.is_none();
-        Ok(first.filter(|_| is_kept).map(|first| Holder::new(first.token(), TimeLeft::For(Duration::ZERO))))
+        Ok(first
+            .filter(|_| is_kept)
+            .map(|first| Holder::new(first.token(), TimeLeft::For(Duration::ZERO))))
     }
 
     pub(super) async fn clear_queue(&self, name: &LockName) -> Result<(), NodeFault> {
         for one in self.inner.inspect(name).await?.queue {
             let token = Token::from_text(one.token()).unwrap();
-            self.inner.release(name, &token, Succession::Barging).await?;
+            self.inner
+                .release(name, &token, Succession::Barging)
+                .await?;
         }
         Ok(())
     }
@@ -304,7 +389,8 @@ impl WrongNode {
     ) -> Result<(ClientId, Vec<Place>), NodeFault> {
         let (mut client, mut misread) = (client, Vec::with_capacity(places.len()));
         for place in places {
-            let claim = self.misread_proposal(Request::Enter, self.misread_claim(place.claim).await?);
+            let claim =
+                self.misread_proposal(Request::Enter, self.misread_claim(place.claim).await?);
             let mut place = Place::new(claim, place.ticket, place.round);
             let noted = self.note(&client, &place).await?;
             match self.defect {
@@ -318,7 +404,9 @@ impl WrongNode {
                 }
                 Defect::KeepsTheFirstProposal => place.claim.fence = noted.first.1.claim.fence,
                 Defect::PushesTheFirstRound => place.round = noted.first.1.round,
-                Defect::KeepsRoundsIn16Bits => place.round = Round::new(place.round.as_u32() & 0xffff),
+                Defect::KeepsRoundsIn16Bits => {
+                    place.round = Round::new(place.round.as_u32() & 0xffff)
+                }
                 Defect::PushesToTheFirstClient => client = noted.first.0,
                 _ => {}
             }
@@ -330,25 +418,44 @@ impl WrongNode {
     async fn note(&self, client: &ClientId, place: &Place) -> Result<Noted, NodeFault> {
         let Claim { name, token, .. } = &place.claim;
         let queues = &self.notes.queues;
-        let former = queues.names.lock().unwrap().insert(token.clone(), name.clone());
+        let former = queues
+            .names
+            .lock()
+            .unwrap()
+            .insert(token.clone(), name.clone());
         if let Some(former) =
             former.filter(|former| self.defect == Defect::OneQueuePerToken && former != name)
         {
-            self.inner.release(&former, token, Succession::HandOver).await?;
+            self.inner
+                .release(&former, token, Succession::HandOver)
+                .await?;
         }
         let look = self.inner.inspect(name).await?;
         let is_in_queue = look.queue.iter().any(|one| one.token() == token.as_str());
         if is_in_queue {
-            *queues.entered_again.lock().unwrap().entry(name.clone()).or_default() += 1;
+            *queues
+                .entered_again
+                .lock()
+                .unwrap()
+                .entry(name.clone())
+                .or_default() += 1;
         }
         let asked = (client.clone(), place.clone());
         let key = (name.clone(), token.clone());
         let mut places = queues.places.lock().unwrap();
         let noted = match places.remove(&key).filter(|_| is_in_queue) {
-            Some(noted) => Noted { last: asked, ..noted },
+            Some(noted) => Noted {
+                last: asked,
+                ..noted
+            },
             None => {
                 let arrival = queues.arrivals.fetch_add(1, Ordering::Relaxed) + 1;
-                Noted { arrival, since: Instant::now(), first: asked.clone(), last: asked }
+                Noted {
+                    arrival,
+                    since: Instant::now(),
+                    first: asked.clone(),
+                    last: asked,
+                }
             }
         };
         places.insert(key, noted.clone());
@@ -356,8 +463,14 @@ impl WrongNode {
     }
 
     /// Replaces the proposal of a waiter.
-    fn propose_for(&self, noted: Option<Noted>, proposal: Option<Proposal>) -> Result<(), NodeFault> {
-        let Some((client, mut place)) = noted.map(|noted| noted.last) else { return Ok(()) };
+    fn propose_for(
+        &self,
+        noted: Option<Noted>,
+        proposal: Option<Proposal>,
+    ) -> Result<(), NodeFault> {
+        let Some((client, mut place)) = noted.map(|noted| noted.last) else {
+            return Ok(());
+        };
         place.claim.fence = proposal;
         let before = self.inner.inspect(&place.claim.name);
         let is_free = silently(before)?.holder.is_none();
@@ -367,7 +480,10 @@ impl WrongNode {
         }
         silently(self.inner.enter(&client, &[place.clone()]))?;
         if is_free {
-            silently(self.inner.release(&place.claim.name, &absent_token(), Succession::Barging))?;
+            silently(
+                self.inner
+                    .release(&place.claim.name, &absent_token(), Succession::Barging),
+            )?;
         }
         Ok(())
     }
@@ -388,10 +504,12 @@ impl WrongNode {
                     }
                 }
             }
-            Defect::AnswersInTheOrderOfTheQueue => entered.places.sort_by_key(|placed| match placed {
-                Placed::Granted(_) => 0,
-                Placed::Queued(position) => *position,
-            }),
+            Defect::AnswersInTheOrderOfTheQueue => {
+                entered.places.sort_by_key(|placed| match placed {
+                    Placed::Granted(_) => 0,
+                    Placed::Queued(position) => *position,
+                })
+            }
             Defect::ReturnsGrantedToAllPlaces => {
                 let is_granted = |placed: &&Placed| matches!(placed, Placed::Granted(_));
                 if let Some(granted) = entered.places.iter().find(is_granted).copied() {

@@ -8,7 +8,10 @@ use super::{Defect, WrongNode, time_left, unfenced};
 
 impl WrongNode {
     /// Acquires for a reader in the wrong way, if the node has such a defect.
-    pub(super) async fn misread_reader(&self, claim: &mut Claim) -> Result<Option<Acquired>, NodeFault> {
+    pub(super) async fn misread_reader(
+        &self,
+        claim: &mut Claim,
+    ) -> Result<Option<Acquired>, NodeFault> {
         if !claim.token.is_shared() {
             return Ok(None);
         }
@@ -29,8 +32,11 @@ impl WrongNode {
             }
             (Defect::EachReaderCounts, Some(_), Some(proposal)) => {
                 self.inner.acquire(claim).await?;
-                let next = redsync::Fence::new(look.fence.map_or(1, |fence| fence.as_u64() + 1)).unwrap();
-                let counted = claim.clone().fenced(Proposal::new(next, proposal.retention));
+                let next =
+                    redsync::Fence::new(look.fence.map_or(1, |fence| fence.as_u64() + 1)).unwrap();
+                let counted = claim
+                    .clone()
+                    .fenced(Proposal::new(next, proposal.retention));
                 match self.inner.extend(&counted, IfFree::Leave).await? {
                     Extended::Extended(fence) => Ok(Some(Acquired::Granted(fence))),
                     other => unreachable!("it has the lease: {other:?}"),
@@ -43,7 +49,11 @@ impl WrongNode {
 
 /// Returns the token without the mark of a reader.
 pub(super) fn unshared(token: &Token) -> Token {
-    let text = if token.is_shared() { token.as_str().replacen("s@", "@", 1) } else { token.to_string() };
+    let text = if token.is_shared() {
+        token.as_str().replacen("s@", "@", 1)
+    } else {
+        token.to_string()
+    };
     Token::from_text(text).unwrap()
 }
 

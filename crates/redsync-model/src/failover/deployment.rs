@@ -16,14 +16,14 @@ pub(crate) struct Deployment {
     pub(super) faults: Faults,
     /// For how many ticks the sentinels' word is recent, if there are sentinels.
     pub(super) word: Option<u8>,
-    /// True if a replaced primary goes on granting leases until it becomes a replica, however long that
-    /// takes. All clients reach the sentinels then. Otherwise the sentinels may be silent.
+    /// True if a replaced primary goes on granting leases until it becomes a replica, however long
+    /// that takes. All clients reach the sentinels then. Otherwise the sentinels may be silent.
     pub(super) is_planned: bool,
     /// True if a primary refuses writes while no replica follows it. A new one starts like that.
     pub(super) needs_replicas: bool,
-    /// True if the first client remembers the primary that it leaves. These states are many, so the search
-    /// begins while this client holds the lock, and ends when it has lost it. The second client then asks in
-    /// one step, because only its grant matters.
+    /// True if the first client remembers the primary that it leaves. These states are many, so the
+    /// search begins while this client holds the lock, and ends when it has lost it. The second
+    /// client then asks in one step, because only its grant matters.
     pub(super) remembers: bool,
     /// True if a connection stays open when its server becomes a replica.
     pub(super) connections_survive: bool,
@@ -55,10 +55,16 @@ impl Deployment {
         self.broken != Some(rule)
     }
 
-    /// The clients treat all markers alike that are at least so old: this is the longest quarantine, plus the
-    /// time for which the oldest request for a grant was on its way.
+    /// The clients treat all markers alike that are at least so old: this is the longest
+    /// quarantine, plus the time for which the oldest request for a grant was on its way.
     pub(super) fn oldest(&self) -> u8 {
-        self.ceiling() + self.cut_off + if self.remembers { 0 } else { self.ceiling() - 1 }
+        self.ceiling()
+            + self.cut_off
+            + if self.remembers {
+                0
+            } else {
+                self.ceiling() - 1
+            }
     }
 
     /// True if `client` is of the present version. All others are released ones.
@@ -74,11 +80,21 @@ impl Deployment {
 
 /// The deployment of this name, with one rule broken or none.
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Deployment> {
-    let deployment = all().into_iter().find(|deployment| deployment.name == name)?;
-    Some(Deployment { broken, ..deployment })
+    let deployment = all()
+        .into_iter()
+        .find(|deployment| deployment.name == name)?;
+    Some(Deployment {
+        broken,
+        ..deployment
+    })
 }
 
-const ONE_FAILOVER: Faults = Faults { failovers: 1, restarts: 0, flushes: 0, resets: 0 };
+const ONE_FAILOVER: Faults = Faults {
+    failovers: 1,
+    restarts: 0,
+    flushes: 0,
+    resets: 0,
+};
 
 /// What most deployments have in common.
 fn base(name: &'static str, words: &'static str) -> Deployment {
@@ -103,8 +119,8 @@ fn base(name: &'static str, words: &'static str) -> Deployment {
     }
 }
 
-/// A deployment whose holder remembers the primary that it leaves. A cut-off primary grants for longer than
-/// any lease lasts.
+/// A deployment whose holder remembers the primary that it leaves. A cut-off primary grants for
+/// longer than any lease lasts.
 fn remembering(name: &'static str, words: &'static str) -> Deployment {
     Deployment {
         expiries: vec![2, 1],
@@ -126,20 +142,41 @@ pub(crate) fn all() -> Vec<Deployment> {
                 "holds on a promoted server",
                 "extends on a promoted server",
             ],
-            ..base("failover", "two servers, one failover, two clients with different expiries")
+            ..base(
+                "failover",
+                "two servers, one failover, two clients with different expiries",
+            )
         },
         Deployment {
             expiries: vec![2, 3],
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
-            ..base("failover-back", "the same, and a second failover: back to the first server")
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-back",
+                "the same, and a second failover: back to the first server",
+            )
         },
         Deployment {
-            faults: Faults { flushes: 1, ..ONE_FAILOVER },
-            ..base("failover-flush", "two servers, one failover and one FLUSHALL")
+            faults: Faults {
+                flushes: 1,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-flush",
+                "two servers, one failover and one FLUSHALL",
+            )
         },
         Deployment {
-            faults: Faults { restarts: 1, ..ONE_FAILOVER },
-            ..base("failover-restart", "two servers, one failover and one restart of the primary")
+            faults: Faults {
+                restarts: 1,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-restart",
+                "two servers, one failover and one restart of the primary",
+            )
         },
         Deployment {
             cut_off: 3,
@@ -150,49 +187,96 @@ pub(crate) fn all() -> Vec<Deployment> {
         },
         Deployment {
             expiries: vec![1, 2, 2],
-            ..base("failover-clients", "two servers, one failover, three clients")
+            ..base(
+                "failover-clients",
+                "two servers, one failover, three clients",
+            )
         },
-        Deployment { servers: 3, is_quick: false, ..base("failover-servers", "three servers, one failover") },
+        Deployment {
+            servers: 3,
+            is_quick: false,
+            ..base("failover-servers", "three servers, one failover")
+        },
         Deployment {
             connections_survive: true,
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
-            ..base("failover-cluster", "two servers, two failovers, and connections outlive them")
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-cluster",
+                "two servers, two failovers, and connections outlive them",
+            )
         },
         Deployment {
             elects_again: true,
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
-            ..base("failover-again", "two servers, two failovers; the second may elect the cut-off primary")
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-again",
+                "two servers, two failovers; the second may elect the cut-off primary",
+            )
         },
         Deployment {
             elects_again: true,
-            faults: Faults { failovers: 2, resets: 1, ..ONE_FAILOVER },
-            ..base("failover-reset", "the same, and the counters of one server are reset")
+            faults: Faults {
+                failovers: 2,
+                resets: 1,
+                ..ONE_FAILOVER
+            },
+            ..base(
+                "failover-reset",
+                "the same, and the counters of one server are reset",
+            )
         },
         Deployment {
             expiries: vec![2, 3],
             word: Some(1),
             is_planned: true,
-            ..base("failover-planned", "two servers, one failover; the former primary does not notice it")
+            ..base(
+                "failover-planned",
+                "two servers, one failover; the former primary does not notice it",
+            )
         },
         Deployment {
-            faults: Faults { failovers: 3, ..ONE_FAILOVER },
+            faults: Faults {
+                failovers: 3,
+                ..ONE_FAILOVER
+            },
             elects_again: true,
-            ..remembering("takeover", "two servers, three failovers; a holder asks its former primary")
+            ..remembering(
+                "takeover",
+                "two servers, three failovers; a holder asks its former primary",
+            )
         },
         Deployment {
             servers: 3,
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
             is_quick: false,
-            ..remembering("takeover-twice", "the same with three servers and two failovers")
+            ..remembering(
+                "takeover-twice",
+                "the same with three servers and two failovers",
+            )
         },
         Deployment {
             servers: 3,
             cut_off: 1,
             word: Some(1),
             is_planned: true,
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
             is_quick: false,
-            ..remembering("takeover-sentinels", "the same with sentinels, which may promote any replica")
+            ..remembering(
+                "takeover-sentinels",
+                "the same with sentinels, which may promote any replica",
+            )
         },
         Deployment {
             word: Some(1),
@@ -207,9 +291,15 @@ pub(crate) fn all() -> Vec<Deployment> {
         Deployment {
             word: Some(1),
             needs_replicas: true,
-            faults: Faults { failovers: 2, ..ONE_FAILOVER },
+            faults: Faults {
+                failovers: 2,
+                ..ONE_FAILOVER
+            },
             sights: &["holds", "outlasts a takeover", "holds without a lease"],
-            ..remembering("takeover-silence", "the same with two failovers, and sentinels that may be silent")
+            ..remembering(
+                "takeover-silence",
+                "the same with two failovers, and sentinels that may be silent",
+            )
         },
         Deployment {
             word: Some(1),
@@ -225,13 +315,20 @@ pub(crate) fn all() -> Vec<Deployment> {
             needs_replicas: true,
             forces: true,
             sights: &["holds", "outlasts a takeover", "holds without a lease"],
-            ..remembering("takeover-forced", "two servers, one planned failover, and a forced release")
+            ..remembering(
+                "takeover-forced",
+                "two servers, one planned failover, and a forced release",
+            )
         },
         Deployment {
             servers: 1,
             expiries: vec![1, 2, 2],
             cut_off: 0,
-            faults: Faults { failovers: 0, flushes: 1, ..ONE_FAILOVER },
+            faults: Faults {
+                failovers: 0,
+                flushes: 1,
+                ..ONE_FAILOVER
+            },
             sights: &["holds", "ignores a grant"],
             ..base("flush", "one server, one FLUSHALL, three clients")
         },

@@ -1,5 +1,6 @@
-//! What a holder concludes from the primary that it has left: the rules (g) to (j) and (l) of the module's
-//! page. The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what they are told.
+//! What a holder concludes from the primary that it has left: the rules (g) to (j) and (l) of the
+//! module's page. The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what
+//! they are told.
 
 use std::time::Duration;
 
@@ -11,30 +12,52 @@ use crate::rules::Rule;
 use crate::time::ticks;
 
 impl Deployment {
-    /// (i) The client remembers its server, in case another one takes over. `has_answered` is false if it has
-    /// only connected.
+    /// (i) The client remembers its server, in case another one takes over. `has_answered` is false
+    /// if it has only connected.
     pub(super) fn remember(&self, state: &mut State, client: usize, has_answered: bool) {
         let me = &mut state.clients[client];
-        let Some(Connection { server, marker, named, is_stamped: true }) = me.connection else { return };
+        let Some(Connection {
+            server,
+            marker,
+            named,
+            is_stamped: true,
+        }) = me.connection
+        else {
+            return;
+        };
         let is_too_early = has_answered && !self.keeps(Rule::PredecessorsWereUncontested);
         if !self.remembers || self.epoch(marker).contested().is_some() && !is_too_early {
             return;
         }
         match &mut me.predecessor {
-            Some(same) if same.identity == marker.identity => same.observed.record_sight(ticks(named)),
+            Some(same) if same.identity == marker.identity => {
+                same.observed.record_sight(ticks(named))
+            }
             other => {
                 let observed = FormerPrimary::seen(ticks(named));
-                *other = Some(Predecessor { server, identity: marker.identity, observed });
+                *other = Some(Predecessor {
+                    server,
+                    identity: marker.identity,
+                    observed,
+                });
             }
         }
     }
 
     /// (h) The client asks its former primary to extend the lease, too, and what has become of it.
     pub(super) fn ask_predecessor(&self, state: &mut State, client: usize) {
-        let Client { predecessor: Some(predecessor), request, .. } = &mut state.clients[client] else {
+        let Client {
+            predecessor: Some(predecessor),
+            request,
+            ..
+        } = &mut state.clients[client]
+        else {
             return;
         };
-        let (server, observed) = (&mut state.servers[predecessor.server], &mut predecessor.observed);
+        let (server, observed) = (
+            &mut state.servers[predecessor.server],
+            &mut predecessor.observed,
+        );
         if server.role == Role::Replica {
             return observed.record_demotion();
         }
@@ -47,8 +70,14 @@ impl Deployment {
             observed.record_desertion();
             observed.is_deserted |= !self.keeps(Rule::DesertionsFollowTheTakeover);
         }
-        let lease = server.keys.lease.as_mut().filter(|lease| lease.client == client);
-        let Some((request, lease)) = request.as_mut().zip(lease) else { return };
+        let lease = server
+            .keys
+            .lease
+            .as_mut()
+            .filter(|lease| lease.client == client);
+        let Some((request, lease)) = request.as_mut().zip(lease) else {
+            return;
+        };
         if accepts_writes {
             request.on_former = ProbedLease::Extended;
             if self.keeps(Rule::PredecessorsExtendToo) {
@@ -83,22 +112,37 @@ impl Deployment {
             true => Some(self.epoch(connection.marker).rivals_for(by_predecessor)),
             false => by_predecessor.filter(|_| self.carry(&mut state.clients[client], request)),
         };
-        let lease_left = if self.keeps(Rule::LeasesOutlastRivals) { ticks(holds) } else { Duration::MAX };
+        let lease_left = if self.keeps(Rule::LeasesOutlastRivals) {
+            ticks(holds)
+        } else {
+            Duration::MAX
+        };
         rivals.is_some_and(|rivals| outlasts_rivals(lease_left, rivals))
     }
 
-    /// (h), (i) For how much longer a server other than that of `connection` may grant the lock. `None` if
-    /// the predecessor does not tell.
+    /// (h), (i) For how much longer a server other than that of `connection` may grant the lock.
+    /// `None` if the predecessor does not tell.
     fn rivals_by_predecessor(
         &self,
         state: &mut State,
         client: usize,
-        Connection { server, marker, named, is_stamped }: Connection,
+        Connection {
+            server,
+            marker,
+            named,
+            is_stamped,
+        }: Connection,
         request: Request,
     ) -> Option<Duration> {
-        let Predecessor { identity, observed, .. } = state.clients[client].predecessor.as_mut()?;
+        let Predecessor {
+            identity, observed, ..
+        } = state.clients[client].predecessor.as_mut()?;
         let it = state.servers[server];
-        let parent = if self.keeps(Rule::SuccessorsFollowDirectly) { it.parent? } else { identity.history };
+        let parent = if self.keeps(Rule::SuccessorsFollowDirectly) {
+            it.parent?
+        } else {
+            identity.history
+        };
         if !identity.is_succeeded_by(&it.identity.run, &parent) {
             return None;
         }
@@ -106,17 +150,27 @@ impl Deployment {
             observed.record_pause(ticks(named));
         }
         let age = ticks(if is_stamped { marker.age } else { 0 });
-        let expiry = if self.keeps(Rule::NoPrimaryGoesUnseen) { self.expiries[client] } else { u8::MAX };
+        let expiry = if self.keeps(Rule::NoPrimaryGoesUnseen) {
+            self.expiries[client]
+        } else {
+            u8::MAX
+        };
         if !observed.is_only_rival(age, ticks(expiry)) {
             return None;
         }
         observed.record_successor();
-        let left_within = self.word.map(|word| if self.keeps(Rule::DesertionsMayEnd) { word } else { 0 });
+        let left_within = self.word.map(|word| {
+            if self.keeps(Rule::DesertionsMayEnd) {
+                word
+            } else {
+                0
+            }
+        });
         observed.rivals_for(request.on_former, left_within.map(ticks))
     }
 
-    /// (l) True if the holder may put back a lease that its server lacks. Without forced releases it always
-    /// may, which is the worst case for mutual exclusion.
+    /// (l) True if the holder may put back a lease that its server lacks. Without forced releases
+    /// it always may, which is the worst case for mutual exclusion.
     pub(super) fn may_put_back(&self, me: Client, request: Request) -> bool {
         !self.forces
             || me.progress == Progress::Carried
@@ -128,7 +182,9 @@ impl Deployment {
         if !self.forces {
             return true;
         }
-        let may_carry = me.progress.may_carry(ProbedLease::Unknown, self.on_former(request));
+        let may_carry = me
+            .progress
+            .may_carry(ProbedLease::Unknown, self.on_former(request));
         if may_carry {
             me.progress = me.progress.then(Progress::Carried);
         }
@@ -138,13 +194,23 @@ impl Deployment {
     /// (l) Records that the server of `connection` has extended the lease.
     pub(super) fn record_arrival(&self, state: &mut State, client: usize, connection: Connection) {
         let me = &mut state.clients[client];
-        let is_successor = me.predecessor.is_some_and(|it| it.server != connection.server);
-        if self.forces && is_successor && connection.is_stamped && self.keeps(Rule::ArrivalsAreRecorded) {
+        let is_successor = me
+            .predecessor
+            .is_some_and(|it| it.server != connection.server);
+        if self.forces
+            && is_successor
+            && connection.is_stamped
+            && self.keeps(Rule::ArrivalsAreRecorded)
+        {
             me.progress = me.progress.then(Progress::Arrived);
         }
     }
 
     fn on_former(&self, request: Request) -> ProbedLease {
-        if self.keeps(Rule::OnlyHeldLeasesAreCarried) { request.on_former } else { ProbedLease::Unchanged }
+        if self.keeps(Rule::OnlyHeldLeasesAreCarried) {
+            request.on_former
+        } else {
+            ProbedLease::Unchanged
+        }
     }
 }

@@ -34,16 +34,16 @@ pub(super) struct Server {
     pub(super) is_deserted: bool,
     /// True while `CLIENT PAUSE` delays its writes.
     pub(super) is_paused: bool,
-    /// For how many ticks, this one included, the sentinels' last word for it is recent although it was
-    /// replaced.
+    /// For how many ticks, this one included, the sentinels' last word for it is recent although it
+    /// was replaced.
     pub(super) named: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Role {
     Primary,
-    /// A former primary that does not know of its successor. It accepts writes for so many ticks, this one
-    /// included.
+    /// A former primary that does not know of its successor. It accepts writes for so many ticks,
+    /// this one included.
     CutOff(u8),
     Replica,
 }
@@ -69,7 +69,8 @@ pub(super) struct Marker {
     pub(super) identity: Identity,
     /// How many ticks ago.
     pub(super) age: u8,
-    /// The longest expiry that any client has told it. Only the mutant `longest-in-the-marker` uses it.
+    /// The longest expiry that any client has told it. Only the mutant `longest-in-the-marker` uses
+    /// it.
     pub(super) longest: u8,
 }
 
@@ -109,7 +110,8 @@ pub(super) struct Request {
     pub(super) extends: bool,
     /// How many ticks ago the client sent it.
     pub(super) ago: u8,
-    /// True if the server has granted or extended the lease, and the client has not received the answer.
+    /// True if the server has granted or extended the lease, and the client has not received the
+    /// answer.
     pub(super) is_applied: bool,
     /// What the client's former primary has replied to the same extension.
     pub(super) on_former: ProbedLease,
@@ -118,7 +120,11 @@ pub(super) struct Request {
 impl State {
     pub(super) fn first(deployment: &Deployment) -> Self {
         let server = |number: usize| Server {
-            role: if number == 0 { Role::Primary } else { Role::Replica },
+            role: if number == 0 {
+                Role::Primary
+            } else {
+                Role::Replica
+            },
             identity: Identity {
                 run: number as u8,
                 history: 0,
@@ -135,24 +141,51 @@ impl State {
             servers: (0..deployment.servers).map(server).collect(),
             clients: vec![Client::default(); deployment.expiries.len()],
             faults: deployment.faults,
-            newest: Identity { run: deployment.servers as u8 - 1, history: 0, elections: 0, resets: 0 },
+            newest: Identity {
+                run: deployment.servers as u8 - 1,
+                history: 0,
+                elections: 0,
+                resets: 0,
+            },
             is_stamped_in_vain: false,
             is_forced: false,
             is_revived: false,
         };
         if deployment.remembers {
             let (primary, holds) = (&mut state.servers[0], deployment.expiries[0]);
-            let marker = Marker { identity: primary.identity, age: deployment.oldest(), longest: 0 };
-            primary.keys = Keys { lease: Some(Lease { client: 0, left: holds }), marker: Some(marker) };
-            let connection = Some(Connection { server: 0, marker, named: 0, is_stamped: true });
-            state.clients[0] = Client { connection, holds, ..Client::default() };
+            let marker = Marker {
+                identity: primary.identity,
+                age: deployment.oldest(),
+                longest: 0,
+            };
+            primary.keys = Keys {
+                lease: Some(Lease {
+                    client: 0,
+                    left: holds,
+                }),
+                marker: Some(marker),
+            };
+            let connection = Some(Connection {
+                server: 0,
+                marker,
+                named: 0,
+                is_stamped: true,
+            });
+            state.clients[0] = Client {
+                connection,
+                holds,
+                ..Client::default()
+            };
         }
         state
     }
 
     pub(super) fn primary(&self) -> usize {
         let is_primary = |server: &Server| server.role == Role::Primary;
-        self.servers.iter().position(is_primary).expect("one server is always the primary")
+        self.servers
+            .iter()
+            .position(is_primary)
+            .expect("one server is always the primary")
     }
 
     /// The clients that hold the lock.
@@ -162,7 +195,11 @@ impl State {
 
     /// Ends all connections to `server`, and the requests on them.
     pub(super) fn hang_up(&mut self, server: usize) {
-        for client in self.clients.iter_mut().filter(|client| client.is_connected_to(server)) {
+        for client in self
+            .clients
+            .iter_mut()
+            .filter(|client| client.is_connected_to(server))
+        {
             (client.connection, client.request) = (None, None);
         }
     }
@@ -177,7 +214,10 @@ impl State {
             }
             server.named = server.named.saturating_sub(1);
             let lease = server.keys.lease.filter(|lease| lease.left > 1);
-            server.keys.lease = lease.map(|lease| Lease { left: lease.left - 1, ..lease });
+            server.keys.lease = lease.map(|lease| Lease {
+                left: lease.left - 1,
+                ..lease
+            });
             if let Some(marker) = &mut server.keys.marker {
                 marker.tick(oldest);
             }
@@ -193,7 +233,10 @@ impl State {
             if let Some(predecessor) = &mut client.predecessor {
                 predecessor.tick(deployment, *expiry);
             }
-            let request = client.request.map(|request| Request { ago: request.ago + 1, ..request });
+            let request = client.request.map(|request| Request {
+                ago: request.ago + 1,
+                ..request
+            });
             // An answer is worth nothing after the expiry.
             client.request = request.filter(|request| request.ago < *expiry);
         }
@@ -225,14 +268,22 @@ impl Predecessor {
         for age in observed.demoted.iter_mut().chain(&mut observed.replaced) {
             *age = oldest.min(*age);
         }
-        observed.longest_gap =
-            if observed.longest_gap < ticks(expiry) { Duration::ZERO } else { ticks(expiry) };
+        observed.longest_gap = if observed.longest_gap < ticks(expiry) {
+            Duration::ZERO
+        } else {
+            ticks(expiry)
+        };
     }
 }
 
 impl Request {
     pub(super) const fn new(extends: bool) -> Self {
-        Self { extends, ago: 0, is_applied: false, on_former: ProbedLease::Unknown }
+        Self {
+            extends,
+            ago: 0,
+            is_applied: false,
+            on_former: ProbedLease::Unknown,
+        }
     }
 }
 
@@ -244,6 +295,7 @@ impl Marker {
 
 impl Client {
     pub(super) fn is_connected_to(&self, server: usize) -> bool {
-        self.connection.is_some_and(|connection| connection.server == server)
+        self.connection
+            .is_some_and(|connection| connection.server == server)
     }
 }

@@ -3,7 +3,9 @@
 use stateright::{Model, Property};
 
 use super::deployment::Deployment;
-use super::state::{Client, Connection, Keys, Lease, Marker, Predecessor, Request, Role, Server, State};
+use super::state::{
+    Client, Connection, Keys, Lease, Marker, Predecessor, Request, Role, Server, State,
+};
 use crate::rules::Rule;
 
 /// One step. Clients and servers have numbers, from zero.
@@ -92,7 +94,9 @@ const SOMETIMES: [(&str, Condition); 6] = [
         state.clients.iter().enumerate().any(|(client, it)| {
             it.holds == 0
                 && it.request.is_none()
-                && it.connection.is_some_and(|at| state.servers[at.server].is_leased_to(client))
+                && it
+                    .connection
+                    .is_some_and(|at| state.servers[at.server].is_leased_to(client))
         })
     }),
     ("holds on a promoted server", |deployment, state| {
@@ -100,19 +104,33 @@ const SOMETIMES: [(&str, Condition); 6] = [
             .promoted_holder(state)
             .is_some_and(|(age, _)| age >= deployment.ceiling() + deployment.cut_off)
     }),
-    // The present lease does not last as long as a cut-off primary grants, so only the predecessor can have
-    // let this one count.
+    // The present lease does not last as long as a cut-off primary grants, so only the predecessor
+    // can have let this one count.
     ("outlasts a takeover", |deployment, state| {
-        let Client { connection, holds, predecessor, .. } = state.clients[0];
-        let is_young = |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
-        let has_successor = predecessor.is_some_and(|predecessor| predecessor.observed.replaced.is_some());
+        let Client {
+            connection,
+            holds,
+            predecessor,
+            ..
+        } = state.clients[0];
+        let is_young =
+            |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
+        let has_successor =
+            predecessor.is_some_and(|predecessor| predecessor.observed.replaced.is_some());
         let lasts_longer = state.servers.iter().all(|server| {
             server.role == Role::Primary || server.keys.lease.is_none_or(|lease| lease.left < holds)
         });
-        has_successor && lasts_longer && holds == deployment.expiries[0] && connection.is_some_and(is_young)
+        has_successor
+            && lasts_longer
+            && holds == deployment.expiries[0]
+            && connection.is_some_and(is_young)
     }),
     ("holds without a lease", |_, state| {
-        state.clients[0].holds > 0 && state.servers.iter().all(|server| server.keys.lease.is_none())
+        state.clients[0].holds > 0
+            && state
+                .servers
+                .iter()
+                .all(|server| server.keys.lease.is_none())
     }),
     // No grant of a former primary lasts so long.
     ("extends on a promoted server", |deployment, state| {
@@ -157,16 +175,24 @@ impl Model for Deployment {
 
     fn properties(&self) -> Vec<Property<Self>> {
         // SAFETY: mutual exclusion.
-        let always =
-            Property::always("one client holds at a time", |_, state: &State| state.holders().count() <= 1);
-        let seen = SOMETIMES.iter().filter(|(name, _)| self.sights.contains(name));
+        let always = Property::always("one client holds at a time", |_, state: &State| {
+            state.holders().count() <= 1
+        });
+        let seen = SOMETIMES
+            .iter()
+            .filter(|(name, _)| self.sights.contains(name));
         let sometimes = seen.map(|(name, condition)| Property::sometimes(name, *condition));
-        let in_vain =
-            Property::always("a server that remembers every lease keeps its marker", |_, state: &State| {
-                !state.is_stamped_in_vain
-            });
-        let forced = Property::always("a forced release stays", |_, state: &State| !state.is_revived);
-        [always, in_vain, forced].into_iter().chain(sometimes).collect()
+        let in_vain = Property::always(
+            "a server that remembers every lease keeps its marker",
+            |_, state: &State| !state.is_stamped_in_vain,
+        );
+        let forced = Property::always("a forced release stays", |_, state: &State| {
+            !state.is_revived
+        });
+        [always, in_vain, forced]
+            .into_iter()
+            .chain(sometimes)
+            .collect()
     }
 }
 
@@ -174,23 +200,37 @@ impl Deployment {
     fn client_steps(&self, state: &State, client: usize, steps: &mut Vec<Step>) {
         let me = state.clients[client];
         let is_early = !self.keeps(Rule::DesertionsFollowTheTakeover);
-        if me.predecessor.is_some_and(|it| is_early || !me.is_connected_to(it.server)) {
+        if me
+            .predecessor
+            .is_some_and(|it| is_early || !me.is_connected_to(it.server))
+        {
             steps.push(Step::AskPredecessor { client });
         }
         if let Some(request) = me.request {
             if !request.is_applied {
                 return steps.push(Step::Apply { client });
             }
-            steps.push(Step::Hear { client, are_sentinels_silent: false });
+            steps.push(Step::Hear {
+                client,
+                are_sentinels_silent: false,
+            });
             if self.word.is_some() && !self.is_planned {
-                steps.push(Step::Hear { client, are_sentinels_silent: true });
+                steps.push(Step::Hear {
+                    client,
+                    are_sentinels_silent: true,
+                });
             }
             return;
         }
-        let is_new = |server: &usize| me.connection.is_none_or(|at| at.server != *server || !at.is_stamped);
+        let is_new = |server: &usize| {
+            me.connection
+                .is_none_or(|at| at.server != *server || !at.is_stamped)
+        };
         let others = (0..state.servers.len()).filter(is_new);
         steps.extend(others.map(|server| Step::Connect { client, server }));
-        let Some(Connection { server, .. }) = me.connection else { return };
+        let Some(Connection { server, .. }) = me.connection else {
+            return;
+        };
         if me.holds > 0 || !self.keeps(Rule::ExtensionsNeedALease) {
             steps.push(Step::Extend { client });
         }
@@ -205,18 +245,27 @@ impl Deployment {
             steps.push(Step::Release { client, next: None });
         }
         if has_lease {
-            let waits =
-                |other: &Client| other.is_connected_to(server) && other.request.is_none() && other.holds == 0;
-            let waiters =
-                (0..state.clients.len()).filter(|next| *next != client && waits(&state.clients[*next]));
-            steps.extend(waiters.map(|next| Step::Release { client, next: Some(next) }));
+            let waits = |other: &Client| {
+                other.is_connected_to(server) && other.request.is_none() && other.holds == 0
+            };
+            let waiters = (0..state.clients.len())
+                .filter(|next| *next != client && waits(&state.clients[*next]));
+            steps.extend(waiters.map(|next| Step::Release {
+                client,
+                next: Some(next),
+            }));
         }
     }
 
     fn server_steps(&self, state: &State, server: usize, steps: &mut Vec<Step>) {
         let (faults, it) = (state.faults, state.servers[server]);
         // If no client has connected since an election, a reset hides it.
-        if faults.resets > 0 && it.keys.marker.is_some_and(|marker| marker.identity == it.identity) {
+        if faults.resets > 0
+            && it
+                .keys
+                .marker
+                .is_some_and(|marker| marker.identity == it.identity)
+        {
             steps.push(Step::ResetCounters { server });
         }
         let may_change = match it.role {
@@ -231,8 +280,12 @@ impl Deployment {
             Role::Replica => {
                 let is_source = |with: &usize| state.servers[*with].role != Role::Replica;
                 let sources = (0..state.servers.len()).filter(is_source);
-                steps.extend(sources.map(|with| Step::CatchUp { replica: server, with }));
-                let follows = it.identity.history == state.servers[state.primary()].identity.history;
+                steps.extend(sources.map(|with| Step::CatchUp {
+                    replica: server,
+                    with,
+                }));
+                let follows =
+                    it.identity.history == state.servers[state.primary()].identity.history;
                 if faults.failovers > 0 && (follows || self.word.is_some() || !self.remembers) {
                     steps.push(Step::Promote { replica: server });
                 }
@@ -271,7 +324,10 @@ impl Deployment {
             Step::Ask { client } => self.ask(state, client),
             Step::Extend { client } => send(state, client, true),
             Step::Apply { client } => self.apply(state, client),
-            Step::Hear { client, are_sentinels_silent } => self.hear(state, client, are_sentinels_silent),
+            Step::Hear {
+                client,
+                are_sentinels_silent,
+            } => self.hear(state, client, are_sentinels_silent),
             Step::AskPredecessor { client } => self.ask_predecessor(state, client),
             Step::Try { server } => self.try_once(state, server),
             Step::ChangeReplicas { server } => state.servers[server].is_deserted ^= true,
@@ -284,16 +340,21 @@ impl Deployment {
             Step::CatchUp { replica, with } => {
                 let Server { identity, keys, .. } = state.servers[with];
                 let replica = &mut state.servers[replica];
-                // A holder takes its lease again, so a replica without it is the worst case. That saves many
-                // states.
-                let keys = Keys { lease: keys.lease.filter(|_| !self.remembers), ..keys };
+                // A holder takes its lease again, so a replica without it is the worst case. That
+                // saves many states.
+                let keys = Keys {
+                    lease: keys.lease.filter(|_| !self.remembers),
+                    ..keys
+                };
                 (replica.identity.history, replica.keys) = (identity.history, keys);
             }
             Step::Promote { replica } => {
                 state.newest.history += 1;
                 let it = &mut state.servers[replica];
-                (it.parent, it.is_deserted) =
-                    (self.remembers.then_some(it.identity.history), self.needs_replicas);
+                (it.parent, it.is_deserted) = (
+                    self.remembers.then_some(it.identity.history),
+                    self.needs_replicas,
+                );
                 state.servers[replica].identity.history = state.newest.history;
                 self.elect(state, replica);
             }
@@ -306,7 +367,8 @@ impl Deployment {
             }
             Step::Demote { server } => {
                 let it = &mut state.servers[server];
-                (it.role, it.parent, it.is_deserted, it.is_paused) = (Role::Replica, None, false, false);
+                (it.role, it.parent, it.is_deserted, it.is_paused) =
+                    (Role::Replica, None, false, false);
                 if !self.connections_survive {
                     state.hang_up(server);
                 }
@@ -330,15 +392,30 @@ impl Deployment {
             return;
         }
         let (it, predecessor) = (state.servers[server], state.clients[client].predecessor);
-        let stamped = if it.is_deserted { None } else { self.run_script(state, client, server) };
+        let stamped = if it.is_deserted {
+            None
+        } else {
+            self.run_script(state, client, server)
+        };
         // (j)
         let is_inherited = |marker: &Marker| {
             let is_predecessor_s = |it: Predecessor| it.identity == marker.identity;
-            predecessor.is_some_and(|it| is_predecessor_s(it) || !self.keeps(Rule::PausesHaveNotBegun))
+            predecessor
+                .is_some_and(|it| is_predecessor_s(it) || !self.keeps(Rule::PausesHaveNotBegun))
         };
-        if let Some(marker) = stamped.or(it.keys.marker.filter(is_inherited).filter(|_| it.is_deserted)) {
+        if let Some(marker) = stamped.or(it
+            .keys
+            .marker
+            .filter(is_inherited)
+            .filter(|_| it.is_deserted))
+        {
             let is_stamped = stamped.is_some();
-            state.clients[client].connection = Some(Connection { server, marker, named: 0, is_stamped });
+            state.clients[client].connection = Some(Connection {
+                server,
+                marker,
+                named: 0,
+                is_stamped,
+            });
             self.remember(state, client, false);
         }
     }
@@ -350,7 +427,9 @@ impl Deployment {
         let request = Request::new(false);
         if is_heeded
             && it.accepts_writes()
-            && self.run_script(state, 1, server).is_some_and(|marker| self.grant_counts(marker, request))
+            && self
+                .run_script(state, 1, server)
+                .is_some_and(|marker| self.grant_counts(marker, request))
             && it.keys.lease.is_none()
         {
             state.clients[1].holds = self.expiries[1];
@@ -361,28 +440,46 @@ impl Deployment {
         if !self.keeps(Rule::MarkersAreReadAfterTheGrant)
             && let Some(connection) = state.clients[client].connection
         {
-            let Some(marker) = self.run_script(state, client, connection.server) else { return };
-            state.clients[client].connection = Some(Connection { marker, ..connection });
+            let Some(marker) = self.run_script(state, client, connection.server) else {
+                return;
+            };
+            state.clients[client].connection = Some(Connection {
+                marker,
+                ..connection
+            });
         }
         send(state, client, false);
     }
 
     /// The server grants or extends the lease, or refuses.
     fn apply(&self, state: &mut State, client: usize) {
-        let me @ Client { connection: Some(connection), request: Some(request), .. } = state.clients[client]
+        let me @ Client {
+            connection: Some(connection),
+            request: Some(request),
+            ..
+        } = state.clients[client]
         else {
             return;
         };
         let server = &mut state.servers[connection.server];
         if !connection.is_stamped {
             // (j) The client only reads the marker.
-            let is_same = server.keys.marker.is_some_and(|it| it.identity == connection.marker.identity);
-            state.clients[client].request = is_same.then_some(Request { is_applied: true, ..request });
+            let is_same = server
+                .keys
+                .marker
+                .is_some_and(|it| it.identity == connection.marker.identity);
+            state.clients[client].request = is_same.then_some(Request {
+                is_applied: true,
+                ..request
+            });
             return;
         }
         // A holder may take its lease again where the server has lost it.
         // (k) A holder also ends another lease while no grant can count.
-        let is_paused = server.keys.marker.is_some_and(|marker| self.epoch(marker).contested().is_some());
+        let is_paused = server
+            .keys
+            .marker
+            .is_some_and(|marker| self.epoch(marker).contested().is_some());
         let displaces = request.extends
             && self.is_present(client)
             && (is_paused || !self.keeps(Rule::DisplacingEndsWithThePause));
@@ -391,16 +488,27 @@ impl Deployment {
             state.clients[client].request = None;
             return;
         }
-        server.keys.lease = Some(Lease { client, left: self.expiries[client] });
-        state.clients[client].request = Some(Request { is_applied: true, ..request });
+        server.keys.lease = Some(Lease {
+            client,
+            left: self.expiries[client],
+        });
+        state.clients[client].request = Some(Request {
+            is_applied: true,
+            ..request
+        });
     }
 
     fn release(&self, state: &mut State, client: usize, next: Option<usize>) {
         state.clients[client].holds = 0;
-        let Some(Connection { server, .. }) = state.clients[client].connection else { return };
+        let Some(Connection { server, .. }) = state.clients[client].connection else {
+            return;
+        };
         let server = &mut state.servers[server];
         if server.accepts_writes() && server.is_leased_to(client) {
-            server.keys.lease = next.map(|next| Lease { client: next, left: self.expiries[next] });
+            server.keys.lease = next.map(|next| Lease {
+                client: next,
+                left: self.expiries[next],
+            });
             if let Some(next) = next {
                 self.hear_push(state, next);
             }
@@ -421,8 +529,11 @@ impl Deployment {
     /// How old the marker is that a holder on a promoted server knows, and for how long it holds.
     fn promoted_holder(&self, state: &State) -> Option<(u8, u8)> {
         state.holders().find_map(|client| {
-            let Client { connection: Some(Connection { server, marker, .. }), holds, .. } =
-                state.clients[client]
+            let Client {
+                connection: Some(Connection { server, marker, .. }),
+                holds,
+                ..
+            } = state.clients[client]
             else {
                 return None;
             };

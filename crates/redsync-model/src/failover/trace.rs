@@ -8,26 +8,49 @@ use super::step::Step;
 /// The steps of `path`.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let states = path.into_vec();
-    let steps = states.windows(2).filter_map(|pair| Some((&pair[0].0, pair[0].1?, &pair[1].0)));
-    steps.map(|(before, step, after)| happened(before, step, after) + &followed(before, after)).collect()
+    let steps = states
+        .windows(2)
+        .filter_map(|pair| Some((&pair[0].0, pair[0].1?, &pair[1].0)));
+    steps
+        .map(|(before, step, after)| happened(before, step, after) + &followed(before, after))
+        .collect()
 }
 
 fn happened(before: &State, step: Step, after: &State) -> String {
-    let server_of =
-        |client: usize| before.clients[client].connection.map_or(0, |connection| connection.server + 1);
+    let server_of = |client: usize| {
+        before.clients[client]
+            .connection
+            .map_or(0, |connection| connection.server + 1)
+    };
     let request = |client: usize| after.clients[client].request;
     match step {
         Step::Tick => "a tick passes".to_owned(),
         Step::Connect { client, server } => {
-            let age = after.clients[client].connection.map_or(0, |connection| connection.marker.age);
-            format!("{} connects to server {}; the marker is {age} ticks old", name(client), server + 1)
+            let age = after.clients[client]
+                .connection
+                .map_or(0, |connection| connection.marker.age);
+            format!(
+                "{} connects to server {}; the marker is {age} ticks old",
+                name(client),
+                server + 1
+            )
         }
-        Step::Ask { client } => format!("{} asks server {} for the lease", name(client), server_of(client)),
+        Step::Ask { client } => format!(
+            "{} asks server {} for the lease",
+            name(client),
+            server_of(client)
+        ),
         Step::Extend { client } => {
-            format!("{} asks server {} for more time", name(client), server_of(client))
+            format!(
+                "{} asks server {} for more time",
+                name(client),
+                server_of(client)
+            )
         }
         Step::Apply { client } => {
-            let is_stamped = before.clients[client].connection.is_some_and(|at| at.is_stamped);
+            let is_stamped = before.clients[client]
+                .connection
+                .is_some_and(|at| at.is_stamped);
             let answer = match request(client) {
                 Some(_) if !is_stamped => "shows the same marker to",
                 Some(request) if request.extends => "extends the lease of",
@@ -36,11 +59,19 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             };
             format!("server {} {answer} {}", server_of(client), name(client))
         }
-        Step::Hear { client, are_sentinels_silent: false } => format!("{} receives the answer", name(client)),
+        Step::Hear {
+            client,
+            are_sentinels_silent: false,
+        } => format!("{} receives the answer", name(client)),
         Step::Hear { client, .. } => {
-            format!("{} receives the answer; the sentinels are silent", name(client))
+            format!(
+                "{} receives the answer; the sentinels are silent",
+                name(client)
+            )
         }
-        Step::AskPredecessor { client } => format!("{} asks the primary that it has left", name(client)),
+        Step::AskPredecessor { client } => {
+            format!("{} asks the primary that it has left", name(client))
+        }
         Step::Try { server } => format!("{} tries the lock on server {}", name(1), server + 1),
         Step::ChangeReplicas { server } => match after.servers[server].is_deserted {
             true => format!("server {} loses its replicas", server + 1),
@@ -50,10 +81,14 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             true => format!("server {} pauses its writes", server + 1),
             false => format!("server {} takes writes again", server + 1),
         },
-        Step::Force => format!("an operator deletes the lease on server {}", before.primary() + 1),
+        Step::Force => format!(
+            "an operator deletes the lease on server {}",
+            before.primary() + 1
+        ),
         Step::Release { client, next } => {
-            let next =
-                next.map_or(String::new(), |next| format!(", and the server grants it to {}", name(next)));
+            let next = next.map_or(String::new(), |next| {
+                format!(", and the server grants it to {}", name(next))
+            });
             format!("{} releases its lease{next}", name(client))
         }
         Step::CatchUp { replica, with } => {
@@ -61,20 +96,34 @@ fn happened(before: &State, step: Step, after: &State) -> String {
         }
         Step::Promote { replica: server } => {
             let lease = after.servers[server].keys.lease;
-            let lease =
-                lease.map_or("no lease".to_owned(), |lease| format!("the lease of {}", name(lease.client)));
-            format!("server {} becomes the primary, with {lease}{}", server + 1, cut_off(before))
+            let lease = lease.map_or("no lease".to_owned(), |lease| {
+                format!("the lease of {}", name(lease.client))
+            });
+            format!(
+                "server {} becomes the primary, with {lease}{}",
+                server + 1,
+                cut_off(before)
+            )
         }
         Step::ElectAgain { server } => {
-            format!("server {} is the primary again, and was never a replica{}", server + 1, cut_off(before))
+            format!(
+                "server {} is the primary again, and was never a replica{}",
+                server + 1,
+                cut_off(before)
+            )
         }
         Step::Demote { server } => format!("server {} becomes a replica", server + 1),
         Step::Restart { keeps_keys: true } => format!("server {} restarts", before.primary() + 1),
         Step::Restart { keeps_keys: false } => {
-            format!("server {} restarts and has lost its data", before.primary() + 1)
+            format!(
+                "server {} restarts and has lost its data",
+                before.primary() + 1
+            )
         }
         Step::FlushAll => format!("server {} executes FLUSHALL", before.primary() + 1),
-        Step::ResetCounters { server } => format!("the counters of server {} are reset", server + 1),
+        Step::ResetCounters { server } => {
+            format!("the counters of server {} are reset", server + 1)
+        }
     }
 }
 

@@ -30,11 +30,19 @@ pub(crate) fn hunt(world: &mut World, requests: u64, seed: u64) -> Result<u64, F
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let sequences = sequences(world.grain == Grain::Micros);
     while world.asked < requests {
-        let mut tree = sequences.new_tree(&mut runner).expect("there is no filter that could fail");
+        let mut tree = sequences
+            .new_tree(&mut runner)
+            .expect("there is no filter that could fail");
         if let Err(disagreement) = runtime.block_on(world.run(&tree.current())) {
             let asked = world.asked;
-            let (operations, Disagreement(queues)) = shortest(world, &runtime, &mut tree, disagreement);
-            return Err(Found { seed, asked, queues, operations });
+            let (operations, Disagreement(queues)) =
+                shortest(world, &runtime, &mut tree, disagreement);
+            return Err(Found {
+                seed,
+                asked,
+                queues,
+                operations,
+            });
         }
     }
     Ok(world.asked)
@@ -42,7 +50,10 @@ pub(crate) fn hunt(world: &mut World, requests: u64, seed: u64) -> Result<u64, F
 
 /// A current thread is all it needs: one request is made after the other.
 fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 /// The shortest that the tree comes to, and what was said in it.
@@ -83,9 +94,20 @@ fn shortest(
 
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, asked, queues, operations } = self;
-        writeln!(f, "kinds of nodes disagree, after {asked} requests, with REDSYNC_SEED={seed}.")?;
-        writeln!(f, "milliseconds; what was asked → what all answered | what is then seen of the name:")?;
+        let Self {
+            seed,
+            asked,
+            queues,
+            operations,
+        } = self;
+        writeln!(
+            f,
+            "kinds of nodes disagree, after {asked} requests, with REDSYNC_SEED={seed}."
+        )?;
+        writeln!(
+            f,
+            "milliseconds; what was asked → what all answered | what is then seen of the name:"
+        )?;
         queues.iter().try_for_each(|queue| writeln!(f, "{queue}"))?;
         write!(f, "{operations:?}")
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use redsync::inspect::TimeLeft;
 use redsync::node::{
-    Acquired, ClientId, Expiry, Extended, Grant, IfFree, Listener, Node, NodeFault, OwnerLabel, Proposal,
-    Released, Round, Succession, Ticket,
+    Acquired, ClientId, Expiry, Extended, Grant, IfFree, Listener, Node, NodeFault, OwnerLabel,
+    Proposal, Released, Round, Succession, Ticket,
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
@@ -53,7 +53,11 @@ struct GrantListener {
 
 impl GrantListener {
     fn hear(&self, message: Message) {
-        self.heard.0.lock().unwrap_or_else(PoisonError::into_inner).push((self.client, message));
+        self.heard
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((self.client, message));
     }
 }
 
@@ -84,10 +88,20 @@ impl Library {
 
     fn of(nodes: Vec<Arc<dyn Node>>, server: Option<Arc<RedisServer>>) -> Self {
         let heard = Arc::<Heard>::default();
-        let parties = nodes.iter().enumerate().map(|(client, node)| Party::of(client, node, &heard));
+        let parties = nodes
+            .iter()
+            .enumerate()
+            .map(|(client, node)| Party::of(client, node, &heard));
         let parties = parties.collect();
         let are_new = [const { AtomicBool::new(true) }; CLIENTS];
-        Self { nodes, parties, names: Vec::new(), heard, server, are_new }
+        Self {
+            nodes,
+            parties,
+            names: Vec::new(),
+            heard,
+            server,
+            are_new,
+        }
     }
 
     pub(crate) fn set_clock(&self, micros: u64) {
@@ -103,8 +117,8 @@ impl Library {
         self.told();
     }
 
-    /// A connection that has not heard of fences lets go of the lock where the others hand it over, the first
-    /// time that it meets one who wants one: so they all hear of them.
+    /// A connection that has not heard of fences lets go of the lock where the others hand it over,
+    /// the first time that it meets one who wants one: so they all hear of them.
     async fn tell_of_fences(&self) {
         for (node, is_new) in self.nodes.iter().zip(&self.are_new) {
             if self.server.is_some() && is_new.swap(false, Ordering::Relaxed) {
@@ -130,8 +144,11 @@ impl Library {
 
     async fn asked(&self, name: &LockName, request: &Request) -> Result<Reply, NodeFault> {
         let claim = |claim: &Claim| {
-            let made =
-                redsync::node::Claim::new(name.clone(), token(claim.token), expiry(claim.expiry_millis));
+            let made = redsync::node::Claim::new(
+                name.clone(),
+                token(claim.token),
+                expiry(claim.expiry_millis),
+            );
             match claim.fence {
                 Some((fence, retention)) => made.fenced(Proposal::new(
                     Fence::new(fence).expect("it is one"),
@@ -145,29 +162,62 @@ impl Library {
             redsync::node::Place::new(claim(&place.claim), ticket, round)
         };
         Ok(match request {
-            Request::Acquire(asked) => match self.node_of(asked.token).acquire(&claim(asked)).await? {
-                Acquired::Granted(fence) => Reply::Granted(fence.map(Fence::as_u64)),
-                Acquired::Taken(other) => Reply::Taken(holder(&other)),
-            },
+            Request::Acquire(asked) => {
+                match self.node_of(asked.token).acquire(&claim(asked)).await? {
+                    Acquired::Granted(fence) => Reply::Granted(fence.map(Fence::as_u64)),
+                    Acquired::Taken(other) => Reply::Taken(holder(&other)),
+                }
+            }
             Request::Enter { client, places } => {
                 let places: Vec<redsync::node::Place> = places.iter().map(place).collect();
-                entered(&self.nodes[*client].enter(&self.parties[*client].id, &places).await?)
+                entered(
+                    &self.nodes[*client]
+                        .enter(&self.parties[*client].id, &places)
+                        .await?,
+                )
             }
-            Request::Yield { client, place: asked } => {
-                entered(&self.nodes[*client].yield_lease(&self.parties[*client].id, &place(asked)).await?)
-            }
-            Request::Extend { claim: asked, retakes } => {
-                let if_free = if *retakes { IfFree::Retake } else { IfFree::Leave };
-                match self.node_of(asked.token).extend(&claim(asked), if_free).await? {
+            Request::Yield {
+                client,
+                place: asked,
+            } => entered(
+                &self.nodes[*client]
+                    .yield_lease(&self.parties[*client].id, &place(asked))
+                    .await?,
+            ),
+            Request::Extend {
+                claim: asked,
+                retakes,
+            } => {
+                let if_free = if *retakes {
+                    IfFree::Retake
+                } else {
+                    IfFree::Leave
+                };
+                match self
+                    .node_of(asked.token)
+                    .extend(&claim(asked), if_free)
+                    .await?
+                {
                     Extended::Extended(fence) => Reply::Extended(fence.map(Fence::as_u64)),
                     Extended::Retaken => Reply::Retaken,
                     Extended::NotHeld => Reply::NotHeld,
                     Extended::HeldByAnother(other) => Reply::HeldByAnother(holder(&other)),
                 }
             }
-            Request::Release { token: released, barging } => {
-                let succession = if *barging { Succession::Barging } else { Succession::HandOver };
-                match self.node_of(*released).release(name, &token(*released), succession).await? {
+            Request::Release {
+                token: released,
+                barging,
+            } => {
+                let succession = if *barging {
+                    Succession::Barging
+                } else {
+                    Succession::HandOver
+                };
+                match self
+                    .node_of(*released)
+                    .release(name, &token(*released), succession)
+                    .await?
+                {
                     Released::Released => Reply::Released,
                     Released::Left => Reply::Left,
                     Released::NotHeld => Reply::NotHeld,
@@ -178,14 +228,25 @@ impl Library {
         })
     }
 
-    /// What is seen of a name, after all that was told before has been heard: a store's own thread, and a
-    /// server's connection, do one thing after the other.
+    /// What is seen of a name, after all that was told before has been heard: a store's own thread,
+    /// and a server's connection, do one thing after the other.
     pub(crate) async fn look(&self, name: usize) -> Look {
         let mut looks = Vec::new();
-        for node in self.nodes.iter().take(if self.server.is_some() { CLIENTS } else { 1 }) {
-            looks.push(node.inspect(&self.names[name]).await.expect("the node answers"));
+        for node in self
+            .nodes
+            .iter()
+            .take(if self.server.is_some() { CLIENTS } else { 1 })
+        {
+            looks.push(
+                node.inspect(&self.names[name])
+                    .await
+                    .expect("the node answers"),
+            );
         }
-        assert!(looks.windows(2).all(|pair| pair[0] == pair[1]), "one server shows two things: {looks:?}");
+        assert!(
+            looks.windows(2).all(|pair| pair[0] == pair[1]),
+            "one server shows two things: {looks:?}"
+        );
         let look = looks.swap_remove(0);
         let mut readers: Vec<Holder> = look.readers.iter().map(holder).collect();
         readers.sort_by_key(|reader| reader.token);
@@ -204,8 +265,14 @@ impl Library {
 
     /// What was told since this was last asked.
     pub(crate) fn told(&mut self) -> Vec<Told> {
-        let heard = std::mem::take(&mut *self.heard.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let number_of = |name: &LockName| self.names.iter().position(|own| own == name).unwrap_or(usize::MAX);
+        let heard =
+            std::mem::take(&mut *self.heard.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let number_of = |name: &LockName| {
+            self.names
+                .iter()
+                .position(|own| own == name)
+                .unwrap_or(usize::MAX)
+        };
         let told = heard.into_iter().map(|(client, message)| match message {
             Message::Granted(grant) => Told::Granted {
                 client,
@@ -214,21 +281,27 @@ impl Library {
                 round: grant.round.as_u32(),
                 fence: grant.fence.map(Fence::as_u64),
             },
-            Message::Freed(name) => Told::Freed { client, name: number_of(&name) },
+            Message::Freed(name) => Told::Freed {
+                client,
+                name: number_of(&name),
+            },
         });
         let mut told: Vec<Told> = told.collect();
         told.sort();
         told
     }
 
-    /// The client is gone, and the store knows by the time this returns. Another comes in its place.
+    /// The client is gone, and the store knows by the time this returns. Another comes in its
+    /// place.
     pub(crate) async fn die(&mut self, client: usize) {
         if let Some(server) = &self.server {
             self.nodes[client] = connected(server);
             self.are_new[client].store(true, Ordering::Relaxed);
         }
-        let gone =
-            std::mem::replace(&mut self.parties[client], Party::of(client, &self.nodes[client], &self.heard));
+        let gone = std::mem::replace(
+            &mut self.parties[client],
+            Party::of(client, &self.nodes[client], &self.heard),
+        );
         let channel = format!("redsync:grants:{}", gone.id);
         drop(gone);
         if let Some(server) = &self.server {
@@ -239,7 +312,9 @@ impl Library {
         }
         // A file's node looks for those who are gone after each change.
         let nothing = LockName::new("nothing").expect("it is short");
-        let released = self.nodes[client].release(&nothing, &token(0), Succession::HandOver).await;
+        let released = self.nodes[client]
+            .release(&nothing, &token(0), Succession::HandOver)
+            .await;
         released.expect("the node answers");
         // And is done with that when it does the next.
         self.look(0).await;
@@ -252,11 +327,19 @@ impl Library {
 
 impl Party {
     fn of(client: usize, node: &Arc<dyn Node>, heard: &Arc<Heard>) -> Self {
-        let (id, grant_listener) =
-            (ClientId::random(), Arc::new(GrantListener { client, heard: Arc::clone(heard) }));
+        let (id, grant_listener) = (
+            ClientId::random(),
+            Arc::new(GrantListener {
+                client,
+                heard: Arc::clone(heard),
+            }),
+        );
         let listener: Weak<dyn Listener> = Arc::<GrantListener>::downgrade(&grant_listener);
         node.listen(&id, listener);
-        Self { id, _listener: grant_listener }
+        Self {
+            id,
+            _listener: grant_listener,
+        }
     }
 }
 
@@ -283,7 +366,10 @@ fn holder(holder: &redsync::inspect::Holder) -> Holder {
         TimeLeft::Forever => Some(u64::MAX),
         TimeLeft::Unknown => None,
     };
-    Holder { token: number(holder.token()), left }
+    Holder {
+        token: number(holder.token()),
+        left,
+    }
 }
 
 fn expiry(millis: u64) -> Expiry {
@@ -293,7 +379,8 @@ fn expiry(millis: u64) -> Expiry {
 fn token(number: usize) -> Token {
     let owner = OwnerLabel::new(format!("t{number}")).expect("it is short");
     // In the order of the model's tokens.
-    let digits = |first: usize| [u8::try_from(first + number).expect("they are few"); Token::RANDOM_BYTES];
+    let digits =
+        |first: usize| [u8::try_from(first + number).expect("they are few"); Token::RANDOM_BYTES];
     match is_shared(number) {
         true => Token::drawn_to_share(digits(128), &owner, 0, true),
         false => Token::drawn(digits(0), &owner, 0, true),

@@ -1,4 +1,5 @@
-//! What is asked of the nodes, at random: few names, clients, tokens and durations, so that they meet often.
+//! What is asked of the nodes, at random: few names, clients, tokens and durations, so that they
+//! meet often.
 
 use proptest::prelude::*;
 
@@ -19,8 +20,8 @@ pub(crate) const READ: usize = 0;
 const EXPIRIES: [u64; 3] = [10, 15, 40];
 pub(crate) const RETENTIONS: [u64; 3] = [12, 60, 900];
 
-/// One step of a sequence. What depends on the time is worked out when its turn comes, so that a sequence
-/// still means something when parts of it are left out.
+/// One step of a sequence. What depends on the time is worked out when its turn comes, so that a
+/// sequence still means something when parts of it are left out.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     Acquire {
@@ -120,7 +121,11 @@ pub(crate) fn sequences(fine: bool) -> impl Strategy<Value = Vec<Operation>> {
 
 fn operations(fine: bool) -> impl Strategy<Value = Operation> {
     let (name, token) = (0..NAMES, 0..TOKENS);
-    let distances: &[i64] = if fine { &[0, -1, 1, -1_000, 1_000] } else { &[0, -1_000, 1_000] };
+    let distances: &[i64] = if fine {
+        &[0, -1, 1, -1_000, 1_000]
+    } else {
+        &[0, -1_000, 1_000]
+    };
     prop_oneof![
         2 => name.clone().prop_map(|name| Operation::Inspect { name }),
         6 => (name.clone(), wish(token.clone())).prop_map(|(name, wish)| Operation::Acquire { name, wish }),
@@ -160,17 +165,30 @@ fn advance(distances: &'static [i64]) -> impl Strategy<Value = Advance> {
     prop_oneof![
         (1_u64..6).prop_map(Advance::By),
         (1_u64..60).prop_map(Advance::By),
-        (0_usize..6, prop::sample::select(distances)).prop_map(|(which, from)| Advance::To { which, from }),
+        (0_usize..6, prop::sample::select(distances))
+            .prop_map(|(which, from)| Advance::To { which, from }),
     ]
 }
 
 fn stand() -> impl Strategy<Value = Stand> {
-    (wish(0..TOKENS_EACH), 0_u64..6, 1_u32..9).prop_map(|(wish, ticket, round)| Stand { wish, ticket, round })
+    (wish(0..TOKENS_EACH), 0_u64..6, 1_u32..9).prop_map(|(wish, ticket, round)| Stand {
+        wish,
+        ticket,
+        round,
+    })
 }
 
 fn wish(token: std::ops::Range<usize>) -> impl Strategy<Value = Wish> {
-    (token, prop::sample::select(&EXPIRIES), prop::option::of(proposed()))
-        .prop_map(|(token, expiry, fence)| Wish { token, expiry, fence })
+    (
+        token,
+        prop::sample::select(&EXPIRIES),
+        prop::option::of(proposed()),
+    )
+        .prop_map(|(token, expiry, fence)| Wish {
+            token,
+            expiry,
+            fence,
+        })
 }
 
 fn proposed() -> impl Strategy<Value = Proposed> {
@@ -182,7 +200,8 @@ fn proposed() -> impl Strategy<Value = Proposed> {
         1 => Just(Which::Least),
         2 => Just(Which::Most),
     ];
-    (which, prop::sample::select(&RETENTIONS)).prop_map(|(which, retention)| Proposed { which, retention })
+    (which, prop::sample::select(&RETENTIONS))
+        .prop_map(|(which, retention)| Proposed { which, retention })
 }
 
 /// Whether it is a reader's.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use redsync::inspect::Search;
 use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Expiry, Extended, IfFree, Listener, Look, MemoryNode, Node,
-    Page, Place, Released, Round, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Expiry, Extended, IfFree, Listener, Look,
+    MemoryNode, Node, Page, Place, Released, Round, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 
@@ -78,17 +78,23 @@ impl Node for Slipping {
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
         let always = self.slip == Slip::FreeNamesAreAlwaysRetaken;
-        self.node.extend(claim, if always { IfFree::Retake } else { if_free })
+        self.node
+            .extend(claim, if always { IfFree::Retake } else { if_free })
     }
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
         Box::pin(async move {
-            let mut places: Vec<Place> = places.iter().map(|place| self.place(place.clone())).collect();
+            let mut places: Vec<Place> = places
+                .iter()
+                .map(|place| self.place(place.clone()))
+                .collect();
             if self.slip == Slip::PlacesKeepTheirFirstTicket {
                 let look = self.node.inspect(&places[0].claim.name).await?;
                 for place in &mut places {
-                    let former =
-                        look.queue.iter().find(|former| former.token() == place.claim.token.as_str());
+                    let former = look
+                        .queue
+                        .iter()
+                        .find(|former| former.token() == place.claim.token.as_str());
                     place.ticket = former.map_or(place.ticket, |former| former.ticket());
                 }
             }
@@ -113,7 +119,15 @@ impl Node for Slipping {
         succession: Succession,
     ) -> Answer<'a, Released> {
         let hands_over = self.slip == Slip::BargingHandsOver;
-        self.node.release(name, token, if hands_over { Succession::HandOver } else { succession })
+        self.node.release(
+            name,
+            token,
+            if hands_over {
+                Succession::HandOver
+            } else {
+                succession
+            },
+        )
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

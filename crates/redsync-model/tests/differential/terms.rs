@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use super::operation::READERS;
 
-/// A request. Tokens and names are numbers; times are in microseconds unless they are called otherwise.
+/// A request. Tokens and names are numbers; times are in microseconds unless they are called
+/// otherwise.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     Acquire(Claim),
@@ -74,8 +75,17 @@ pub(crate) struct Holder {
 /// What a client is told.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Told {
-    Granted { client: usize, name: usize, token: usize, round: u32, fence: Option<u64> },
-    Freed { client: usize, name: usize },
+    Granted {
+        client: usize,
+        name: usize,
+        token: usize,
+        round: u32,
+        fence: Option<u64>,
+    },
+    Freed {
+        client: usize,
+        name: usize,
+    },
 }
 
 /// What can be seen of one name.
@@ -126,7 +136,12 @@ impl Outcome {
                 Placed::Queued(_) | Placed::Misplaced(_) => "further behind in the queue",
             }));
         }
-        if self.look.holder.as_ref().is_some_and(|holder| holder.token == READERS) {
+        if self
+            .look
+            .holder
+            .as_ref()
+            .is_some_and(|holder| holder.token == READERS)
+        {
             sights.push("read");
         }
         if self.told.len() > 1 {
@@ -156,13 +171,18 @@ impl Words {
                 let places: Vec<String> = places.iter().map(|place| self.place(place)).collect();
                 format!("enter {name} by c{client}: {}", places.join("; "))
             }
-            Request::Yield { client, place } => format!("yield {name} by c{client}: {}", self.place(place)),
+            Request::Yield { client, place } => {
+                format!("yield {name} by c{client}: {}", self.place(place))
+            }
             Request::Extend { claim, retakes } => {
                 let if_free = if *retakes { "retake" } else { "leave" };
                 format!("extend {name} {} (if free: {if_free})", self.claim(claim))
             }
             Request::Release { token, barging } => {
-                format!("release {name} t{token} {}", if *barging { "barging" } else { "handing over" })
+                format!(
+                    "release {name} t{token} {}",
+                    if *barging { "barging" } else { "handing over" }
+                )
             }
             Request::Inspect => format!("inspect {name}"),
         }
@@ -176,7 +196,12 @@ impl Words {
     }
 
     fn place(self, place: &Place) -> String {
-        format!("{} ticket {} round {}", self.claim(&place.claim), self.number(place.ticket), place.round)
+        format!(
+            "{} ticket {} round {}",
+            self.claim(&place.claim),
+            self.number(place.ticket),
+            place.round
+        )
     }
 
     pub(crate) fn outcome(self, outcome: &Outcome) -> String {
@@ -186,7 +211,12 @@ impl Words {
             Reply::Taken(holder) => format!("taken by {}", holder_of(holder)),
             Reply::Extended(fence) => format!("extended{}", self.fence(*fence)),
             Reply::HeldByAnother(holder) => format!("held by {}", holder_of(holder)),
-            Reply::Entered { places, holder, micros, is_told } => {
+            Reply::Entered {
+                places,
+                holder,
+                micros,
+                is_told,
+            } => {
                 let place = |place: &Placed| match place {
                     Placed::Granted(fence) => format!("granted{}", self.fence(*fence)),
                     Placed::Queued(position) => format!("queued {position}"),
@@ -212,13 +242,21 @@ impl Words {
         };
         for told in told {
             let _ = match told {
-                Told::Granted { client, name, token, round, fence } => write!(
+                Told::Granted {
+                    client,
+                    name,
+                    token,
+                    round,
+                    fence,
+                } => write!(
                     text,
                     "; tells c{client}: {} granted to t{token} in round {round}{}",
                     name_of(*name),
                     self.fence(*fence)
                 ),
-                Told::Freed { client, name } => write!(text, "; tells c{client}: {} freed", name_of(*name)),
+                Told::Freed { client, name } => {
+                    write!(text, "; tells c{client}: {} freed", name_of(*name))
+                }
             };
         }
         let _ = write!(text, " | {}", self.look(look));
@@ -226,13 +264,26 @@ impl Words {
     }
 
     fn look(self, look: &Look) -> String {
-        let holder = look.holder.as_ref().map_or_else(|| "free".into(), holder_of);
-        let queue: Vec<String> =
-            look.queue.iter().map(|(token, ticket)| format!("t{token}@{}", self.number(*ticket))).collect();
-        let readers: Vec<String> =
-            look.readers.iter().map(|reader| format!(" {}", holder_of(reader))).collect();
+        let holder = look
+            .holder
+            .as_ref()
+            .map_or_else(|| "free".into(), holder_of);
+        let queue: Vec<String> = look
+            .queue
+            .iter()
+            .map(|(token, ticket)| format!("t{token}@{}", self.number(*ticket)))
+            .collect();
+        let readers: Vec<String> = look
+            .readers
+            .iter()
+            .map(|reader| format!(" {}", holder_of(reader)))
+            .collect();
         let (readers, waiting) = (readers.concat(), look.waiting);
-        format!("{holder}{readers}, {waiting} in the queue: [{}]{}", queue.join(" "), self.fence(look.fence))
+        format!(
+            "{holder}{readers}, {waiting} in the queue: [{}]{}",
+            queue.join(" "),
+            self.fence(look.fence)
+        )
     }
 
     fn fence(self, fence: Option<u64>) -> String {
@@ -253,7 +304,9 @@ pub(crate) fn name_of(name: usize) -> char {
 }
 
 fn holder_of(holder: &Holder) -> String {
-    let left =
-        holder.left.map_or_else(|| "?".into(), |left| format!("{}.{:03}ms", left / 1_000, left % 1_000));
+    let left = holder.left.map_or_else(
+        || "?".into(),
+        |left| format!("{}.{:03}ms", left / 1_000, left % 1_000),
+    );
     format!("t{} ({left})", holder.token)
 }

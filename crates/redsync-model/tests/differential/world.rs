@@ -1,5 +1,5 @@
-//! Nodes of several kinds on one clock, asked the same, one request after the other; and what counts as the
-//! same answer.
+//! Nodes of several kinds on one clock, asked the same, one request after the other; and what
+//! counts as the same answer.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use redsync::clock::{Clock, DrivenClock};
 use super::library::Library;
 use super::modelled::Modelled;
 use super::operation::{
-    Advance, By, CLIENTS, NAMES, Operation, Proposed, READ, READERS, RETENTIONS, Stand, Which, Wish,
-    client_of, is_shared,
+    Advance, By, CLIENTS, NAMES, Operation, Proposed, READ, READERS, RETENTIONS, Stand, Which,
+    Wish, client_of, is_shared,
 };
 use super::terms::{Claim, Holder, Look, Outcome, Place, Placed, Reply, Request, Words, name_of};
 
@@ -69,7 +69,16 @@ pub(crate) struct Disagreement(pub(crate) Vec<String>);
 impl World {
     pub(crate) fn new(grain: Grain, clock: DrivenClock, kinds: Vec<(&'static str, Kind)>) -> Self {
         let (sights, sequence) = (BTreeMap::new(), Sequence::default());
-        Self { clock, kinds, grain, sequences: 0, asked: 0, sights, has_moved: true, sequence }
+        Self {
+            clock,
+            kinds,
+            grain,
+            sequences: 0,
+            asked: 0,
+            sights,
+            has_moved: true,
+            sequence,
+        }
     }
 
     /// Goes through a sequence on names that nobody has had before.
@@ -95,7 +104,10 @@ impl World {
         // On a whole millisecond, and when all is over that was before.
         self.set_clock((self.now() / 1_000 + 2_000) * 1_000);
         self.sequences += 1;
-        self.sequence = Sequence { origin: self.now(), ..Sequence::default() };
+        self.sequence = Sequence {
+            origin: self.now(),
+            ..Sequence::default()
+        };
         for (_, kind) in &mut self.kinds {
             match kind {
                 Kind::Model(model) => model.begin(),
@@ -105,26 +117,37 @@ impl World {
     }
 
     async fn step(&mut self, name: usize, request: &Request) -> Result<(), Disagreement> {
-        // A file's node tells of what came after the last it told of: two hand-overs may not fall on one
-        // instant.
+        // A file's node tells of what came after the last it told of: two hand-overs may not fall
+        // on one instant.
         if !self.has_moved {
             self.set_clock(self.now() + 1);
         }
         self.has_moved = false;
         self.asked += 1;
-        let said = Words { origin: self.sequence.origin }.request(name, request);
+        let said = Words {
+            origin: self.sequence.origin,
+        }
+        .request(name, request);
         let had_lapsed = self.has_lapsed(name, request);
         let mut outcomes = Vec::new();
         for (_, kind) in &mut self.kinds {
             outcomes.push(match kind {
                 Kind::Model(model) => {
                     let reply = model.ask(name, request);
-                    Outcome { reply, told: model.told(), look: model.look(name) }
+                    Outcome {
+                        reply,
+                        told: model.told(),
+                        look: model.look(name),
+                    }
                 }
                 Kind::Library(library) => {
                     let reply = library.ask(name, request).await;
                     let look = library.look(name).await;
-                    Outcome { reply, told: library.told(), look }
+                    Outcome {
+                        reply,
+                        told: library.told(),
+                        look,
+                    }
                 }
             });
         }
@@ -151,8 +174,9 @@ impl World {
                 }
             }
         };
-        // Redis has a key through the whole of the millisecond in which it expires; the others take the
-        // moment itself for the end. In that millisecond they would rightly differ, so nobody is asked in it.
+        // Redis has a key through the whole of the millisecond in which it expires; the others take
+        // the moment itself for the end. In that millisecond they would rightly differ, so nobody
+        // is asked in it.
         while self.grain == Grain::Millis && self.sequence.ending.contains(&(then / 1_000)) {
             then += 1_000;
         }
@@ -171,23 +195,36 @@ impl World {
                         (library.told(), look)
                     }
                 };
-                outcomes.push(Outcome { reply: Reply::Inspected, told, look });
+                outcomes.push(Outcome {
+                    reply: Reply::Inspected,
+                    told,
+                    look,
+                });
             }
             for outcome in &mut outcomes {
                 self.normalise(name, &Request::Inspect, false, outcome);
             }
             let moved = then - now;
-            let said = format!("{}.{:03}ms later: {}", moved / 1_000, moved % 1_000, name_of(name));
+            let said = format!(
+                "{}.{:03}ms later: {}",
+                moved / 1_000,
+                moved % 1_000,
+                name_of(name)
+            );
             self.compare(&said, &outcomes)?;
         }
         Ok(())
     }
 
     async fn die(&mut self, client: usize) {
-        // A file's node, which alone learns of a death without asking anybody, releases what the dead had in
-        // the queue at once. Where nobody else has the lease, that is a step of its own, which the others do
-        // not take.
-        let waited_for = self.sequence.places.keys().filter(|(_, token)| client_of(*token) == client);
+        // A file's node, which alone learns of a death without asking anybody, releases what the
+        // dead had in the queue at once. Where nobody else has the lease, that is a step of its
+        // own, which the others do not take.
+        let waited_for = self
+            .sequence
+            .places
+            .keys()
+            .filter(|(_, token)| client_of(*token) == client);
         for &(name, _) in waited_for {
             // Other nodes keep the place until its deadline, and readers wait behind it.
             if name == READ {
@@ -195,7 +232,8 @@ impl World {
             }
             let holder = self.holder(name).await;
             // It dies a microsecond from now.
-            let stands = |holder: Holder| client_of(holder.token) != client && holder.left != Some(1);
+            let stands =
+                |holder: Holder| client_of(holder.token) != client && holder.left != Some(1);
             if !holder.is_some_and(stands) {
                 return;
             }
@@ -213,7 +251,9 @@ impl World {
             }
         }
         *self.sights.entry("client gone").or_default() += 1;
-        self.sequence.transcript.push(format!("c{client} is gone; another takes its place"));
+        self.sequence
+            .transcript
+            .push(format!("c{client} is gone; another takes its place"));
     }
 
     fn has_lease(&self, name: usize, token: usize, holder: Option<usize>) -> bool {
@@ -250,13 +290,20 @@ impl World {
             }
         }
         let readers = claims.iter().filter(|claim| is_shared(claim.token));
-        self.sequence.ends.extend(readers.map(|claim| now + claim.expiry_millis * 1_000));
-        if let Some(Holder { left: Some(left), .. }) = outcome.look.holder {
+        self.sequence
+            .ends
+            .extend(readers.map(|claim| now + claim.expiry_millis * 1_000));
+        if let Some(Holder {
+            left: Some(left), ..
+        }) = outcome.look.holder
+        {
             self.sequence.ends.insert(now + left);
             self.sequence.ending.insert((now + left) / 1_000);
         }
-        let kept =
-            claims.iter().filter_map(|claim| claim.fence).map(|(_, retention)| now + retention * 1_000);
+        let kept = claims
+            .iter()
+            .filter_map(|claim| claim.fence)
+            .map(|(_, retention)| now + retention * 1_000);
         self.sequence.ends.extend(kept);
         // A counter that is at its end is kept, too, and not shown.
         self.sequence.is_counted |=
@@ -270,7 +317,9 @@ impl World {
 
     /// Whether the request releases a place that is over, by its time or by its client's death.
     fn has_lapsed(&self, name: usize, request: &Request) -> bool {
-        let Request::Release { token, .. } = request else { return false };
+        let Request::Release { token, .. } = request else {
+            return false;
+        };
         self.sequence.places.contains_key(&(name, *token)) && !self.is_alive(name, *token)
     }
 
@@ -284,9 +333,9 @@ impl World {
     /// Takes away what kinds may differ in.
     fn normalise(&self, name: usize, request: &Request, had_lapsed: bool, outcome: &mut Outcome) {
         let Outcome { reply, look, .. } = outcome;
-        // Places that are over: who is skipped is dropped from the queue at some time until then. Redis
-        // forgets a line when the last in it is over, a file's node those whose client is gone, the others
-        // when they come upon them.
+        // Places that are over: who is skipped is dropped from the queue at some time until then.
+        // Redis forgets a line when the last in it is over, a file's node those whose client is
+        // gone, the others when they come upon them.
         let whole = look.queue.clone();
         look.queue.retain(|(token, _)| self.is_alive(name, *token));
         if look.waiting == whole.len() as u64 {
@@ -298,13 +347,18 @@ impl World {
             _ => &[],
         };
         if let Reply::Entered { places, .. } = reply {
-            // Positions count them too. They are where the node's own queue has them, and where they are
-            // among the living.
+            // Positions count them too. They are where the node's own queue has them, and where
+            // they are among the living.
             for (place, placed) in asked.iter().zip(places) {
-                let Placed::Queued(position) = *placed else { continue };
+                let Placed::Queued(position) = *placed else {
+                    continue;
+                };
                 let is_this = |queue: &[(usize, u64)], at: u64| {
                     usize::try_from(at).is_ok_and(|at| {
-                        at > 0 && queue.get(at - 1).is_some_and(|(token, _)| *token == place.claim.token)
+                        at > 0
+                            && queue
+                                .get(at - 1)
+                                .is_some_and(|(token, _)| *token == place.claim.token)
                     })
                 };
                 let living = (1..=look.queue.len() as u64).find(|at| is_this(&look.queue, *at));
@@ -315,7 +369,12 @@ impl World {
             }
         }
         // Whether there was something left to leave.
-        if had_lapsed && matches!(reply, Reply::Left | Reply::NotHeld | Reply::HeldByAnother(_)) {
+        if had_lapsed
+            && matches!(
+                reply,
+                Reply::Left | Reply::NotHeld | Reply::HeldByAnother(_)
+            )
+        {
             *reply = Reply::NothingToRelease;
         }
         let said = match reply {
@@ -324,17 +383,20 @@ impl World {
             _ => None,
         };
         let mut said = said;
-        // `SET` does not say for how long the holder has it. Where readers have it, others may have joined
-        // them since.
+        // `SET` does not say for how long the holder has it. Where readers have it, others may have
+        // joined them since.
         if let (Some(said), Some(shown)) = (&mut said, &look.holder)
             && said.token == shown.token
-            && (said.left.is_none() && matches!(request, Request::Acquire(_)) || said.token == READERS)
+            && (said.left.is_none() && matches!(request, Request::Acquire(_))
+                || said.token == READERS)
         {
             said.left = shown.left;
         }
         // Redis tells whole milliseconds.
         if self.grain == Grain::Millis {
-            let Look { holder, readers, .. } = look;
+            let Look {
+                holder, readers, ..
+            } = look;
             for holder in [said, holder.as_mut()].into_iter().flatten().chain(readers) {
                 holder.left = holder.left.map(|left| left.div_ceil(1_000) * 1_000);
             }
@@ -342,7 +404,9 @@ impl World {
     }
 
     fn compare(&mut self, said: &str, outcomes: &[Outcome]) -> Result<(), Disagreement> {
-        let words = Words { origin: self.sequence.origin };
+        let words = Words {
+            origin: self.sequence.origin,
+        };
         let is_agreed = outcomes.windows(2).all(|pair| pair[0] == pair[1]);
         let transcript = &mut self.sequence.transcript;
         let at = self.clock.wall_micros() - self.sequence.origin;
@@ -356,18 +420,34 @@ impl World {
         }
         transcript.push(format!("{at}  {said}"));
         for ((label, _), outcome) in self.kinds.iter().zip(outcomes) {
-            transcript.push(format!("           {label:>8} → {}", words.outcome(outcome)));
+            transcript.push(format!(
+                "           {label:>8} → {}",
+                words.outcome(outcome)
+            ));
         }
         Err(Disagreement(std::mem::take(transcript)))
     }
 
     /// What is asked by `operation`, if anything is, where `holder` has the lease.
-    fn request(&self, operation: &Operation, name: usize, holder: Option<usize>) -> Option<Request> {
+    fn request(
+        &self,
+        operation: &Operation,
+        name: usize,
+        holder: Option<usize>,
+    ) -> Option<Request> {
         // It takes place at this time.
         let now = self.now() + u64::from(!self.has_moved);
-        let named = |token: usize| if name == READ || !is_shared(token) { token } else { token - 2 };
+        let named = |token: usize| {
+            if name == READ || !is_shared(token) {
+                token
+            } else {
+                token - 2
+            }
+        };
         let asks = |token: usize, by: By| {
-            holder.filter(|token| by == By::Holder && *token != READERS).unwrap_or(named(token))
+            holder
+                .filter(|token| by == By::Holder && *token != READERS)
+                .unwrap_or(named(token))
         };
         let claim = |wish: &Wish, by: By| Claim {
             token: asks(wish.token, by),
@@ -389,10 +469,12 @@ impl World {
         Some(match operation {
             Operation::Acquire { wish, .. } => Request::Acquire(claim(wish, By::Named)),
             Operation::Enter { client, places, .. } => {
-                let mut places: Vec<Place> = places.iter().map(|stand| place(stand, By::Named)).collect();
-                // Nobody asks for a place that it has, while it holds the lease by other means. A file's node
-                // would take it for one that was granted, and tell it of nothing any more; the others would
-                // tell it if its lease ran out before its place, and it was handed the next.
+                let mut places: Vec<Place> =
+                    places.iter().map(|stand| place(stand, By::Named)).collect();
+                // Nobody asks for a place that it has, while it holds the lease by other means. A
+                // file's node would take it for one that was granted, and tell it of nothing any
+                // more; the others would tell it if its lease ran out before its place, and it was
+                // handed the next.
                 places.retain(|place| {
                     !self.has_lease(name, place.claim.token, holder)
                         || !self.is_alive(name, place.claim.token)
@@ -403,26 +485,45 @@ impl World {
                 if places.is_empty() {
                     return None;
                 }
-                Request::Enter { client: *client, places }
+                Request::Enter {
+                    client: *client,
+                    places,
+                }
             }
-            Operation::Yield { place: stand, client, by, .. } => {
+            Operation::Yield {
+                place: stand,
+                client,
+                by,
+                ..
+            } => {
                 let place = place(stand, *by);
-                let client = if *by == By::Holder { client_of(place.claim.token) } else { *client };
+                let client = if *by == By::Holder {
+                    client_of(place.claim.token)
+                } else {
+                    *client
+                };
                 Request::Yield { client, place }
             }
-            Operation::Extend { wish, retakes, by, .. } => {
-                Request::Extend { claim: claim(wish, *by), retakes: *retakes }
-            }
-            Operation::Release { token, barging, by, .. } => {
-                Request::Release { token: asks(*token, *by), barging: *barging }
-            }
+            Operation::Extend {
+                wish, retakes, by, ..
+            } => Request::Extend {
+                claim: claim(wish, *by),
+                retakes: *retakes,
+            },
+            Operation::Release {
+                token, barging, by, ..
+            } => Request::Release {
+                token: asks(*token, *by),
+                barging: *barging,
+            },
             Operation::Inspect { .. } => Request::Inspect,
             Operation::Advance(_) | Operation::Die { .. } => return None,
         })
     }
 
     fn set_clock(&mut self, micros: u64) {
-        self.clock.advance(Duration::from_micros(micros - self.now()));
+        self.clock
+            .advance(Duration::from_micros(micros - self.now()));
         for (_, kind) in &mut self.kinds {
             match kind {
                 Kind::Model(model) => model.set_clock(micros),

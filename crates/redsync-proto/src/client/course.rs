@@ -1,9 +1,9 @@
-//! The state machine of one attempt: from a token's first request until the client holds the lock or gives
-//! the token up.
+//! The state machine of one attempt: from a token's first request until the client holds the lock
+//! or gives the token up.
 //!
-//! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next action. The
-//! library and the model checker run the same loop. [`Setbacks`] computes the back-off between the attempts
-//! of one waiter.
+//! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next
+//! action. The library and the model checker run the same loop. [`Setbacks`] computes the back-off
+//! between the attempts of one waiter.
 
 use core::time::Duration;
 
@@ -17,7 +17,8 @@ pub struct Course {
     quorum: Quorum,
     waits: bool,
     is_fenced: bool,
-    /// How many rounds of raising the fence counters there were, and how many nodes did not reply to them.
+    /// How many rounds of raising the fence counters there were, and how many nodes did not reply
+    /// to them.
     rounds: usize,
     silent: usize,
 }
@@ -68,13 +69,21 @@ pub enum Setback {
 }
 
 impl Course {
-    /// Starts an attempt with a new token. If the lock is taken, a client that `waits` enters the queue.
+    /// Starts an attempt with a new token. If the lock is taken, a client that `waits` enters the
+    /// queue.
     pub const fn new(quorum: Quorum, waits: bool, is_fenced: bool) -> Self {
-        Self { phase: Phase::Asking, quorum, waits, is_fenced, rounds: 0, silent: 0 }
+        Self {
+            phase: Phase::Asking,
+            quorum,
+            waits,
+            is_fenced,
+            rounds: 0,
+            silent: 0,
+        }
     }
 
-    /// Returns the client's next action at `now`. `verdict` is that of the last request to all nodes. A
-    /// waiter that skips the request to acquire, and enters the queue directly, passes
+    /// Returns the client's next action at `now`. `verdict` is that of the last request to all
+    /// nodes. A waiter that skips the request to acquire, and enters the queue directly, passes
     /// [`Verdict::OutOfReach`].
     pub fn step(&mut self, leases: &mut Leases, verdict: Verdict, now: Instant) -> Step {
         let step = match (self.phase, verdict) {
@@ -87,9 +96,11 @@ impl Course {
             (Phase::Held | Phase::Ended, _) | (_, Verdict::Open) => Step::Wait,
             (Phase::Asking, Verdict::OutOfReach) if self.waits => Step::Enter,
             (_, Verdict::OutOfReach) => Step::GiveUp(Setback::Refused),
-            // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the client
-            // holds the lock.
-            (_, Verdict::Reached) if leases.standing(now) == Standing::Held => self.agree(leases, now),
+            // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the
+            // client holds the lock.
+            (_, Verdict::Reached) if leases.standing(now) == Standing::Held => {
+                self.agree(leases, now)
+            }
             (Phase::Asking, Verdict::Reached) => Step::GiveUp(Setback::Expired),
             (Phase::Agreeing, Verdict::Reached) => Step::GiveUp(Setback::Diverged),
         };
@@ -108,8 +119,8 @@ impl Course {
         };
     }
 
-    /// Records a round of [`Step::Raise`]. With `moves_on`, the next round stops waiting for one more node,
-    /// and aims at the next higher counter.
+    /// Records a round of [`Step::Raise`]. With `moves_on`, the next round stops waiting for one
+    /// more node, and aims at the next higher counter.
     pub fn raised(&mut self, moves_on: bool) {
         self.rounds += 1;
         self.silent += usize::from(moves_on);
@@ -131,7 +142,9 @@ impl Course {
         }
         match Fenced::by(self.quorum, &leases.fences(now), self.silent) {
             Fenced::Agreed(fence) => Step::Hold(Some(fence)),
-            Fenced::Diverged(number) if self.rounds <= 2 * self.quorum.nodes() => Step::Raise(number),
+            Fenced::Diverged(number) if self.rounds <= 2 * self.quorum.nodes() => {
+                Step::Raise(number)
+            }
             Fenced::Diverged(_) => Step::GiveUp(Setback::Diverged),
             Fenced::Uncounted => Step::GiveUp(Setback::Uncounted),
         }
@@ -150,8 +163,9 @@ pub struct Setbacks {
 }
 
 impl Setbacks {
-    /// Returns the back-off after attempt number `tries` failed with `setback`. `None` means giving up: the
-    /// caller's deadline `end` has passed, or attempts have been failing for longer than the `expiry`.
+    /// Returns the back-off after attempt number `tries` failed with `setback`. `None` means giving
+    /// up: the caller's deadline `end` has passed, or attempts have been failing for longer than
+    /// the `expiry`.
     pub fn pause_after(
         &mut self,
         setback: Setback,
@@ -162,7 +176,9 @@ impl Setbacks {
     ) -> Option<Duration> {
         let pause = tries
             .checked_sub(TRIES_WITHOUT_BACKOFF)
-            .map_or(Duration::ZERO, |many| (MIN_BACKOFF * (1 << many.min(10))).min(MAX_BACKOFF));
+            .map_or(Duration::ZERO, |many| {
+                (MIN_BACKOFF * (1 << many.min(10))).min(MAX_BACKOFF)
+            });
         match setback {
             Setback::LostYield => Some(pause),
             _ if end.is_some_and(|end| end <= now) => None,
@@ -176,12 +192,15 @@ impl Setbacks {
         }
     }
 
-    /// Records that the client has waited in the queue for `time`. More than one expiry, and more than a
-    /// second, resets the back-off. There are at most three resets, so that a caller whose grants always fail
-    /// still gives up.
+    /// Records that the client has waited in the queue for `time`. More than one expiry, and more
+    /// than a second, resets the back-off. There are at most three resets, so that a caller whose
+    /// grants always fail still gives up.
     pub fn has_waited(&mut self, time: Duration, expiry: Duration) {
         if time > expiry.max(Duration::from_secs(1)) && self.since.is_some() && self.resets < 3 {
-            *self = Self { resets: self.resets + 1, ..Self::default() };
+            *self = Self {
+                resets: self.resets + 1,
+                ..Self::default()
+            };
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Failovers: when a new primary's grants count, and when a holder may trust its lease through a takeover
-//! (protocol §10).
+//! Failovers: when a new primary's grants count, and when a holder may trust its lease through a
+//! takeover (protocol §10).
 //!
-//! A promoted replica may lack the latest leases, and the former primary may go on granting for a while. Any
-//! server that may still grant a lock beside the present primary is a *rival*.
+//! A promoted replica may lack the latest leases, and the former primary may go on granting for a
+//! while. Any server that may still grant a lock beside the present primary is a *rival*.
 //!
 //! | type | question |
 //! | --- | --- |
@@ -31,20 +31,20 @@ pub struct Incarnation<Id> {
 }
 
 impl<Id: PartialEq + Default> Incarnation<Id> {
-    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua` follows this
-    /// rule.
+    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua`
+    /// follows this rule.
     ///
-    /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may survive a
-    /// restart. Both survive if a primary that was only cut off is elected again. A reset alone is no
-    /// election.
+    /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may
+    /// survive a restart. Both survive if a primary that was only cut off is elected again. A reset
+    /// alone is no election.
     pub fn continues_in(&self, present: &Self) -> bool {
         let is_unelected = present.elections == Id::default()
             || self.elections == present.elections && self.resets == present.resets;
         self.run == present.run && self.history == present.history && is_unelected
     }
 
-    /// True if a primary was promoted from among the replicas of this one. It has the run id `run`, and had
-    /// the replication id `former_history` until then.
+    /// True if a primary was promoted from among the replicas of this one. It has the run id `run`,
+    /// and had the replication id `former_history` until then.
     pub fn is_succeeded_by(&self, run: &Id, former_history: &Id) -> bool {
         self.run != *run && self.history == *former_history
     }
@@ -60,7 +60,8 @@ pub struct Epoch {
 }
 
 impl Epoch {
-    /// Returns for how much longer there may be rivals. `None` if there are none, so extensions count.
+    /// Returns for how much longer there may be rivals. `None` if there are none, so extensions
+    /// count.
     pub fn contested(self) -> Option<Duration> {
         Some(self.cut_off.saturating_sub(self.age)).filter(|left| !left.is_zero())
     }
@@ -77,14 +78,16 @@ impl Epoch {
 
     /// As [`contested`](Self::contested), shortened by the result of [`FormerPrimary::rivals_for`].
     pub fn rivals_for(self, by_former_primary: Option<Duration>) -> Duration {
-        self.contested().unwrap_or_default().min(by_former_primary.unwrap_or(Duration::MAX))
+        self.contested()
+            .unwrap_or_default()
+            .min(by_former_primary.unwrap_or(Duration::MAX))
     }
 }
 
 /// True if an extension counts although there are rivals for another `rivals_for`.
 ///
-/// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for `lease_left`.
-/// If that outlasts all rivals, only the new primary is left afterwards.
+/// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for
+/// `lease_left`. If that outlasts all rivals, only the new primary is left afterwards.
 pub fn outlasts_rivals(lease_left: Duration, rivals_for: Duration) -> bool {
     lease_left > rivals_for
 }
@@ -107,18 +110,25 @@ pub struct FormerPrimary {
 impl FormerPrimary {
     /// A primary of which the client had a sight `ago`.
     pub fn seen(ago: Duration) -> Self {
-        Self { unseen: ago, ..Self::default() }
+        Self {
+            unseen: ago,
+            ..Self::default()
+        }
     }
 
     /// Lets `time` pass.
     pub fn grow_older(&mut self, time: Duration) {
-        for age in [&mut self.unseen].into_iter().chain(&mut self.demoted).chain(&mut self.replaced) {
+        for age in [&mut self.unseen]
+            .into_iter()
+            .chain(&mut self.demoted)
+            .chain(&mut self.replaced)
+        {
             *age = age.saturating_add(time);
         }
     }
 
-    /// Records another sight, `ago`. It cancels what the client has observed before it: an address may lead
-    /// to a replica for a moment, and a failover may be undone.
+    /// Records another sight, `ago`. It cancels what the client has observed before it: an address
+    /// may lead to a replica for a moment, and a failover may be undone.
     pub fn record_sight(&mut self, ago: Duration) {
         self.unseen = self.unseen.min(ago);
         self.demoted = self.demoted.filter(|demoted| *demoted < ago);
@@ -127,8 +137,8 @@ impl FormerPrimary {
         }
     }
 
-    /// Records that the primary `ago` was a successor which had never taken a write. No grant of any primary
-    /// counted then, so the time without a sight starts anew.
+    /// Records that the primary `ago` was a successor which had never taken a write. No grant of
+    /// any primary counted then, so the time without a sight starts anew.
     pub fn record_pause(&mut self, ago: Duration) {
         self.longest_gap = self.longest_gap.max(self.unseen);
         self.unseen = self.unseen.min(ago);
@@ -146,7 +156,8 @@ impl FormerPrimary {
 
     /// Records that it has no replica, and takes no writes.
     ///
-    /// SAFETY RULE: that counts only after the takeover. Before, its replicas may come back for good.
+    /// SAFETY RULE: that counts only after the takeover. Before, its replicas may come back for
+    /// good.
     pub const fn record_desertion(&mut self) {
         self.is_deserted |= self.replaced.is_some();
     }
@@ -154,18 +165,27 @@ impl FormerPrimary {
     /// True if it is the only possible rival of its direct successor, whose epoch has the age
     /// `successor_age`.
     ///
-    /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one or before
-    /// that epoch. If each such gap is shorter than an expiry, none of its grants has ever counted.
+    /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one
+    /// or before that epoch. If each such gap is shorter than an expiry, none of its grants has
+    /// ever counted.
     pub fn is_only_rival(&self, successor_age: Duration, expiry: Duration) -> bool {
-        self.unseen.saturating_sub(successor_age).max(self.longest_gap) < expiry
+        self.unseen
+            .saturating_sub(successor_age)
+            .max(self.longest_gap)
+            < expiry
     }
 
-    /// Returns for how much longer it may grant a lock whose lease it has just shown as `lease`. `None` if
-    /// that is unknown. If there are sentinels, they send its clients to the successor within `left_within`.
+    /// Returns for how much longer it may grant a lock whose lease it has just shown as `lease`.
+    /// `None` if that is unknown. If there are sentinels, they send its clients to the successor
+    /// within `left_within`.
     ///
-    /// SAFETY RULE: a replica grants again only after a promotion, in a new epoch. A deserted primary may
-    /// take writes again, so it is harmless only once its clients have left.
-    pub fn rivals_for(&self, lease: ProbedLease, left_within: Option<Duration>) -> Option<Duration> {
+    /// SAFETY RULE: a replica grants again only after a promotion, in a new epoch. A deserted
+    /// primary may take writes again, so it is harmless only once its clients have left.
+    pub fn rivals_for(
+        &self,
+        lease: ProbedLease,
+        left_within: Option<Duration>,
+    ) -> Option<Duration> {
         match lease {
             ProbedLease::Another => None,
             ProbedLease::Extended => Some(Duration::ZERO),
@@ -197,8 +217,8 @@ impl ProbedLease {
 
 /// How far a lease has come on its way to the new primary.
 ///
-/// SAFETY RULE: a client puts back only a lease that the failover has lost. One that was deleted on purpose
-/// stays deleted, or a guard would outlive a forced release.
+/// SAFETY RULE: a client puts back only a lease that the failover has lost. One that was deleted on
+/// purpose stays deleted, or a guard would outlive a forced release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Progress {
     /// The client has not extended it during this takeover.
@@ -219,7 +239,8 @@ impl Progress {
         if self == Self::Ended { self } else { next }
     }
 
-    /// True if the client starts to carry a lease that a new primary lacks, although it takes writes.
+    /// True if the client starts to carry a lease that a new primary lacks, although it takes
+    /// writes.
     pub fn was_left_behind(self, on_former: ProbedLease) -> bool {
         self == Self::Unknown && on_former.is_own()
     }

@@ -1,8 +1,8 @@
 //! One token's leases on all nodes, as its client knows them.
 //!
-//! The client registers each request before it sends it, and passes in each reply and each pushed grant, in
-//! whatever order they arrive. [`Leases`] then says whether the client holds the lock, and which nodes may
-//! still have the token.
+//! The client registers each request before it sends it, and passes in each reply and each pushed
+//! grant, in whatever order they arrive. [`Leases`] then says whether the client holds the lock,
+//! and which nodes may still have the token.
 //!
 //! | file | idea |
 //! |---|---|
@@ -51,8 +51,8 @@ pub enum Standing {
     Held,
     /// The client held the lock, and lost it. Final.
     Lost,
-    /// The client does not hold the lock and has not lost it: it released it, passed it to another process,
-    /// or has not acquired it yet.
+    /// The client does not hold the lock and has not lost it: it released it, passed it to another
+    /// process, or has not acquired it yet.
     Released,
 }
 
@@ -99,9 +99,9 @@ impl Leases {
 
     /// Returns what a waiting client does at `now`.
     ///
-    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. So a client never
-    /// holds the lock with such a token, and never passes it to another process. While a yield is unanswered,
-    /// the client waits.
+    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. So a client
+    /// never holds the lock with such a token, and never passes it to another process. While a
+    /// yield is unanswered, the client waits.
     pub fn next_move(&mut self, now: Instant) -> NextMove {
         match self.standing(now) {
             _ if self.needs_new_token() => NextMove::ReplaceToken,
@@ -126,9 +126,11 @@ impl Leases {
         self.ends.end_on(node)
     }
 
-    /// True if the lock is lost at `now`, or was lost before the client released it or passed it on.
+    /// True if the lock is lost at `now`, or was lost before the client released it or passed it
+    /// on.
     ///
-    /// SAFETY RULE (protocol §8): loss is final, because another client may have held the lock since.
+    /// SAFETY RULE (protocol §8): loss is final, because another client may have held the lock
+    /// since.
     pub fn is_past(&mut self, now: Instant) -> bool {
         self.is_lost = self.is_lost || (self.was_held && self.is_kept() && !self.has_majority(now));
         self.is_lost
@@ -149,14 +151,15 @@ impl Leases {
         self.is_handed_on
     }
 
-    /// Records that the token is passed to another process at `now`. That process extends and releases it.
+    /// Records that the token is passed to another process at `now`. That process extends and
+    /// releases it.
     pub fn hand_on(&mut self, now: Instant) {
         self.is_past(now);
         self.is_handed_on = true;
     }
 
-    /// The shortest TTL that an unanswered request may still set on a node. A process that adopts the token
-    /// must not trust its leases for longer.
+    /// The shortest TTL that an unanswered request may still set on a node. A process that adopts
+    /// the token must not trust its leases for longer.
     pub fn shortest_pending(&self) -> Option<Duration> {
         self.requests.shortest()
     }
@@ -173,11 +176,15 @@ impl Leases {
 
     /// The counters of the nodes whose leases are valid at `now` and count for a fence.
     ///
-    /// SAFETY RULE (protocol §9): the counter of an expired lease is no vote, because another client may have
-    /// a fence from that node since.
+    /// SAFETY RULE (protocol §9): the counter of an expired lease is no vote, because another
+    /// client may have a fence from that node since.
     pub fn fences(&self, now: Instant) -> impl Iterator<Item = Fence> + Clone {
         let is_valid = move |node: usize| self.ends.end_on(node).is_some_and(|end| now < end);
-        let valid = self.nodes.iter().enumerate().filter(move |(node, _)| is_valid(*node));
+        let valid = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(move |(node, _)| is_valid(*node));
         valid.filter_map(|(_, record)| record.fence)
     }
 
@@ -188,11 +195,13 @@ impl Leases {
 
     /// True if some node may still grant the lease, and report its fence counter.
     pub fn is_to_be_counted(&self) -> bool {
-        self.nodes.iter().any(|record| matches!(record.state, NodeState::Requested | NodeState::Queued))
+        self.nodes
+            .iter()
+            .any(|record| matches!(record.state, NodeState::Requested | NodeState::Queued))
     }
 
-    /// True if some node has granted a lease that does not count toward the majority, for example during its
-    /// quarantine.
+    /// True if some node has granted a lease that does not count toward the majority, for example
+    /// during its quarantine.
     pub fn has_unconfirmed(&self) -> bool {
         let is_unconfirmed = |(node, record): (usize, &LeaseRecord)| {
             record.state == NodeState::Granted && self.ends.end_on(node).is_none()
@@ -207,7 +216,9 @@ impl Leases {
 
     /// True if every node has granted the lease.
     pub fn is_granted_everywhere(&self) -> bool {
-        self.nodes.iter().all(|record| record.state == NodeState::Granted)
+        self.nodes
+            .iter()
+            .all(|record| record.state == NodeState::Granted)
     }
 
     /// The nodes that may have granted the lease.
@@ -230,12 +241,16 @@ impl Leases {
 
     /// True if `node` may have a lease for the token.
     fn may_hold(&self, node: usize) -> bool {
-        matches!(self.nodes[node].state, NodeState::Requested | NodeState::Granted)
-            || self.requests.has(node, Kind::Retake)
+        matches!(
+            self.nodes[node].state,
+            NodeState::Requested | NodeState::Granted
+        ) || self.requests.has(node, Kind::Retake)
     }
 
     fn nodes_where(&self, is_one: impl Fn(usize, &LeaseRecord) -> bool) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|&node| is_one(node, &self.nodes[node])).collect()
+        (0..self.nodes.len())
+            .filter(|&node| is_one(node, &self.nodes[node]))
+            .collect()
     }
 
     /// Stops counting the lease on `node`, both for validity and for the fence.
@@ -259,12 +274,12 @@ struct LeaseRecord {
     is_vote: bool,
     /// The node's counter when it granted the lease, or when the client last extended it.
     fence: Option<Fence>,
-    /// Set while the lease is unconfirmed: the node granted it when it may have lost leases and its counter
-    /// in a restart, or by a push that needs confirming. Has the first such request, and when the client sent
-    /// it.
+    /// Set while the lease is unconfirmed: the node granted it when it may have lost leases and its
+    /// counter in a restart, or by a push that needs confirming. Has the first such request, and
+    /// when the client sent it.
     unconfirmed: Option<(RequestNumber, Instant)>,
-    /// The last yield that the node answered, and the newest request at that moment. Grants to other requests
-    /// up to that one may have been yielded, and do not count.
+    /// The last yield that the node answered, and the newest request at that moment. Grants to
+    /// other requests up to that one may have been yielded, and do not count.
     yielded: Option<(RequestNumber, RequestNumber)>,
 }
 
@@ -280,7 +295,8 @@ enum NodeState {
     Queued,
     /// The node has granted the lease.
     Granted,
-    /// The node had the token and has released it. A reply that was on its way meanwhile is out of date.
+    /// The node had the token and has released it. A reply that was on its way meanwhile is out of
+    /// date.
     Released,
 }
 

@@ -1,16 +1,17 @@
 //! Keeps a lock serving when callers arrive faster than it can serve them (protocol §7).
 //!
-//! In a long queue, the first waiter is always about to give up. Its grant and its departure cross on the
-//! wire, and its release hands the lock to the next waiter, who has just left too. The lock is then always
-//! held, but no caller gets to run its work. Networks call this congestion collapse.
+//! In a long queue, the first waiter is always about to give up. Its grant and its departure cross
+//! on the wire, and its release hands the lock to the next waiter, who has just left too. The lock
+//! is then always held, but no caller gets to run its work. Networks call this congestion collapse.
 //!
-//! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick* of the wall
-//! clock before its deadline. The first waiter that stays has a whole tick to receive its grant, and all
-//! nodes choose the same one. No safety rule depends on this.
+//! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick*
+//! of the wall clock before its deadline. The first waiter that stays has a whole tick to receive
+//! its grant, and all nodes choose the same one. No safety rule depends on this.
 //!
-//! A caller that is cancelled from outside has a deadline that the client does not know. The client estimates
-//! it from the callers that were cancelled before; queueing theory calls that time their *patience*. A waiter
-//! leaves shortly before the patience runs out, and returns with its ticket if it is still alive afterwards.
+//! A caller that is cancelled from outside has a deadline that the client does not know. The client
+//! estimates it from the callers that were cancelled before; queueing theory calls that time their
+//! *patience*. A waiter leaves shortly before the patience runs out, and returns with its ticket if
+//! it is still alive afterwards.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -19,8 +20,8 @@ use crate::{Instant, Ticket};
 
 /// What one client knows about the load on one lock.
 ///
-/// The client records each caller that gives up, and each hand-over that was wasted. It then asks for the
-/// [`departure`](Self::departure) of each waiter.
+/// The client records each caller that gives up, and each hand-over that was wasted. It then asks
+/// for the [`departure`](Self::departure) of each waiter.
 #[derive(Debug, Default)]
 pub struct LoadMonitor {
     /// When the overload began. `None` without overload.
@@ -78,12 +79,20 @@ struct GiveUp {
 impl LoadMonitor {
     /// Records that a caller has reached its deadline after it had `waited`.
     pub fn record_timeout(&mut self, waited: Duration, now: Instant) {
-        self.record(GiveUp { at: now, after: waited, is_cancellation: false });
+        self.record(GiveUp {
+            at: now,
+            after: waited,
+            is_cancellation: false,
+        });
     }
 
     /// Records that a caller was cancelled after it had `waited`.
     pub fn record_cancellation(&mut self, waited: Duration, now: Instant) {
-        self.record(GiveUp { at: now, after: waited, is_cancellation: true });
+        self.record(GiveUp {
+            at: now,
+            after: waited,
+            is_cancellation: true,
+        });
     }
 
     /// Records that the lock was handed to a caller that had just left the queue.
@@ -101,10 +110,15 @@ impl LoadMonitor {
         }
     }
 
-    /// Records that a caller was cancelled after it had `waited` for the lock and `worked` under it. Returns
-    /// true if that counts as a missed hand-over, because the wait took most of the caller's time. Work of
-    /// a second or more never counts.
-    pub fn record_cancelled_work(&mut self, waited: Duration, worked: Duration, now: Instant) -> bool {
+    /// Records that a caller was cancelled after it had `waited` for the lock and `worked` under
+    /// it. Returns true if that counts as a missed hand-over, because the wait took most of the
+    /// caller's time. Work of a second or more never counts.
+    pub fn record_cancelled_work(
+        &mut self,
+        waited: Duration,
+        worked: Duration,
+        now: Instant,
+    ) -> bool {
         if waited <= worked || worked >= MAX_SERVICE_TIME {
             return false;
         }
@@ -112,8 +126,8 @@ impl LoadMonitor {
         self.record_cancellation(waited + worked, now);
         self.record_missed_hand_over(now);
 
-        // The work takes longer than `worked`. As in a backoff, the estimate doubles until it is enough, and
-        // so all clients arrive at the same one.
+        // The work takes longer than `worked`. As in a backoff, the estimate doubles until it is
+        // enough, and so all clients arrive at the same one.
         self.service_time = self.service_time.max(round_up(worked));
         true
     }
@@ -130,8 +144,8 @@ impl LoadMonitor {
         Some(last.at + self.quiet_period())
     }
 
-    /// Forgets everything if no caller has given up for a while. Returns the overload that ends with that, if
-    /// there was one.
+    /// Forgets everything if no caller has given up for a while. Returns the overload that ends
+    /// with that, if there was one.
     pub fn expire(&mut self, now: Instant) -> Option<Overload> {
         let last = self.give_ups.back()?.at;
         if now < last + self.quiet_period() {
@@ -145,24 +159,32 @@ impl LoadMonitor {
         })
     }
 
-    /// Returns when `caller` leaves the queue. `None` if it stays until it is served or gives up, as every
-    /// caller does without overload. `round_trip` is that of the slowest node.
-    pub fn departure(&self, caller: &Caller, round_trip: Duration, now: Instant) -> Option<Departure> {
+    /// Returns when `caller` leaves the queue. `None` if it stays until it is served or gives up,
+    /// as every caller does without overload. `round_trip` is that of the slowest node.
+    pub fn departure(
+        &self,
+        caller: &Caller,
+        round_trip: Duration,
+        now: Instant,
+    ) -> Option<Departure> {
         if !self.is_overloaded(now) {
             return None;
         }
 
         let for_good = caller.deadline.map(|deadline| {
             let limit = deadline.saturating_since(caller.arrived);
-            Departure { at: last_tick(caller, limit, round_trip), returns_at: None }
+            Departure {
+                at: last_tick(caller, limit, round_trip),
+                returns_at: None,
+            }
         });
 
         let Some(patience) = self.patience(now).filter(|_| !caller.has_returned) else {
             return for_good;
         };
 
-        // The patience is an estimate, so the caller stays away for a margin on both sides of it. Its work
-        // must fit in before the cancellation too.
+        // The patience is an estimate, so the caller stays away for a margin on both sides of it.
+        // Its work must fit in before the cancellation too.
         let margin = round_trip.max(TIMER_JITTER);
         let headroom = margin.max(self.service_time).min(patience / 2);
         let at = last_tick(caller, patience - headroom, round_trip);
@@ -173,8 +195,14 @@ impl LoadMonitor {
         }
 
         match for_good {
-            Some(last) if last.at <= returns_at => Some(Departure { at: at.min(last.at), returns_at: None }),
-            _ => Some(Departure { at, returns_at: Some(returns_at) }),
+            Some(last) if last.at <= returns_at => Some(Departure {
+                at: at.min(last.at),
+                returns_at: None,
+            }),
+            _ => Some(Departure {
+                at,
+                returns_at: Some(returns_at),
+            }),
         }
     }
 
@@ -186,15 +214,21 @@ impl LoadMonitor {
         self.give_ups.push_back(give_up);
     }
 
-    /// Estimates after how long the callers at the head of the queue are cancelled. `None` if they are not.
+    /// Estimates after how long the callers at the head of the queue are cancelled. `None` if they
+    /// are not.
     ///
-    /// The callers at the head have waited longest, so this is a maximum over a sliding window. A caller that
-    /// is cancelled much sooner than others time out leaves from the middle of the queue, and does no harm.
+    /// The callers at the head have waited longest, so this is a maximum over a sliding window. A
+    /// caller that is cancelled much sooner than others time out leaves from the middle of the
+    /// queue, and does no harm.
     fn patience(&self, now: Instant) -> Option<Duration> {
         let window = self.quiet_period() * 2;
         let mut longest = Duration::ZERO;
         let mut longest_cancelled = None;
-        for give_up in self.give_ups.iter().filter(|give_up| now <= give_up.at + window) {
+        for give_up in self
+            .give_ups
+            .iter()
+            .filter(|give_up| now <= give_up.at + window)
+        {
             longest = longest.max(give_up.after);
             if give_up.is_cancellation {
                 longest_cancelled = longest_cancelled.max(Some(give_up.after));
@@ -204,7 +238,8 @@ impl LoadMonitor {
         longest_cancelled.filter(|cancelled| *cancelled >= longest / 2)
     }
 
-    /// How long no caller must give up for the overload to end. With slow work, callers come and go slowly.
+    /// How long no caller must give up for the overload to end. With slow work, callers come and go
+    /// slowly.
     fn quiet_period(&self) -> Duration {
         QUIET_PERIOD.max(self.service_time * 4)
     }
@@ -212,14 +247,22 @@ impl LoadMonitor {
 
 /// Returns the last tick on which `caller` can leave if it may wait for `limit`.
 fn last_tick(caller: &Caller, limit: Duration, round_trip: Duration) -> Instant {
-    // The lock may lose a round trip on each tick, so a tick lasts for several. It is a power of two, so that
-    // clients with different round trips share their ticks. A caller stays for at least half of its limit,
-    // or a third if it needs time for another lock.
+    // The lock may lose a round trip on each tick, so a tick lasts for several. It is a power of
+    // two, so that clients with different round trips share their ticks. A caller stays for at
+    // least half of its limit, or a third if it needs time for another lock.
     let wanted = round_up(MIN_TICK.max(round_trip * ROUND_TRIPS_PER_TICK));
-    let longest = if caller.needs_another_lock { limit / 3 } else { limit / 2 };
+    let longest = if caller.needs_another_lock {
+        limit / 3
+    } else {
+        limit / 2
+    };
     let tick = wanted.min(round_down(longest));
 
-    let latest = if caller.needs_another_lock { limit.saturating_sub(tick) } else { limit };
+    let latest = if caller.needs_another_lock {
+        limit.saturating_sub(tick)
+    } else {
+        limit
+    };
 
     let wall_clock = caller.ticket.as_micros().saturating_add(micros(latest));
     let since_tick = Duration::from_micros(wall_clock % micros(tick));
@@ -228,7 +271,11 @@ fn last_tick(caller: &Caller, limit: Duration, round_trip: Duration) -> Instant 
 
 /// The next power of two, in microseconds.
 fn round_up(duration: Duration) -> Duration {
-    Duration::from_micros(micros(duration).checked_next_power_of_two().unwrap_or(1 << 63))
+    Duration::from_micros(
+        micros(duration)
+            .checked_next_power_of_two()
+            .unwrap_or(1 << 63),
+    )
 }
 
 /// The previous power of two, in microseconds. At least one.
@@ -246,12 +293,12 @@ const MISSES_UNTIL_OVERLOAD: u64 = 3;
 /// The overload ends when no caller has given up for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest work that waiters keep time for. The lock may fall idle while they are away, and they would not
-/// notice.
+/// The longest work that waiters keep time for. The lock may fall idle while they are away, and
+/// they would not notice.
 const MAX_SERVICE_TIME: Duration = Duration::from_secs(1);
 
-/// The length of the window for the patience. It is short, so that the timers that a stall has delayed soon
-/// stop counting.
+/// The length of the window for the patience. It is short, so that the timers that a stall has
+/// delayed soon stop counting.
 const GIVE_UPS_KEPT: usize = 32;
 
 /// How much later than planned a timer may fire.

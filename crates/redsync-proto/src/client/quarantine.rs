@@ -1,5 +1,5 @@
-//! The restart guard. A node that has restarted may have forgotten leases, so the client ignores its grants
-//! until all such leases would have expired. That time is the node's *quarantine*.
+//! The restart guard. A node that has restarted may have forgotten leases, so the client ignores
+//! its grants until all such leases would have expired. That time is the node's *quarantine*.
 
 use core::time::Duration;
 
@@ -27,9 +27,9 @@ pub struct Withheld {
 
 /// How long a restarted node does not vote: the expiry and the allowance for drift.
 ///
-/// SAFETY RULE (protocol §10): the votes of a restarted node count only for requests that were sent after it
-/// had been up for so long. Until then, a holder may still trust a lease that the node lost, and the node's
-/// vote could complete another majority.
+/// SAFETY RULE (protocol §10): the votes of a restarted node count only for requests that were sent
+/// after it had been up for so long. Until then, a holder may still trust a lease that the node
+/// lost, and the node's vote could complete another majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quarantine(Duration);
 
@@ -54,8 +54,9 @@ impl Quarantine {
         wait.map_or(Ok(()), |wait| Err(Withheld { wait }))
     }
 
-    /// Returns how much of the quarantine is left for a node that has been up for `uptime`. `None` if its
-    /// vote counts, because the quarantine was already over when the request was sent, `ago`.
+    /// Returns how much of the quarantine is left for a node that has been up for `uptime`. `None`
+    /// if its vote counts, because the quarantine was already over when the request was sent,
+    /// `ago`.
     pub fn wait(self, uptime: Duration, ago: Duration) -> Option<Duration> {
         (uptime < self.0.saturating_add(ago)).then(|| self.0.saturating_sub(uptime))
     }
@@ -75,9 +76,18 @@ mod tests {
         let end = Duration::from_millis(8082);
         assert_eq!(quarantine.wait(SECOND, Duration::ZERO), Some(end - SECOND));
         assert_eq!(quarantine.wait(end, Duration::ZERO), None);
-        assert_eq!(quarantine.wait(end, SECOND), Some(Duration::ZERO), "it began before the end");
+        assert_eq!(
+            quarantine.wait(end, SECOND),
+            Some(Duration::ZERO),
+            "it began before the end"
+        );
         assert_eq!(quarantine.wait(end + SECOND, SECOND), None);
         let contested = quarantine.vote(Uptime::Contested(SECOND), Duration::ZERO);
-        assert_eq!(contested, Err(Withheld { wait: Some(end + SECOND) }));
+        assert_eq!(
+            contested,
+            Err(Withheld {
+                wait: Some(end + SECOND)
+            })
+        );
     }
 }

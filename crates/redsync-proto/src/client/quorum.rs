@@ -1,12 +1,12 @@
-//! The majority rule. A tally counts one vote for each node, and has a verdict as soon as the missing votes
-//! cannot change it.
+//! The majority rule. A tally counts one vote for each node, and has a verdict as soon as the
+//! missing votes cannot change it.
 
 use crate::InvalidOption;
 
 /// How many of N nodes must agree: a majority, N / 2 + 1.
 ///
-/// Two majorities of the same nodes share at least one node, and that node grants one token at a time: this
-/// is why at most one caller holds. Redlock §"The Redlock algorithm".
+/// Two majorities of the same nodes share at least one node, and that node grants one token at a
+/// time: this is why at most one caller holds. Redlock §"The Redlock algorithm".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quorum {
     nodes: usize,
@@ -20,7 +20,10 @@ impl Quorum {
     /// [`InvalidOption`] when there are none.
     pub fn of(nodes: usize) -> Result<Self, InvalidOption> {
         match nodes {
-            0 => Err(InvalidOption::new("nodes", "there are none; a lock needs at least one")),
+            0 => Err(InvalidOption::new(
+                "nodes",
+                "there are none; a lock needs at least one",
+            )),
             _ => Ok(Self { nodes }),
         }
     }
@@ -68,7 +71,11 @@ pub struct Tally {
 impl Tally {
     /// A count with no votes in it.
     pub const fn new(quorum: Quorum) -> Self {
-        Self { quorum, agreed: 0, declined: 0 }
+        Self {
+            quorum,
+            agreed: 0,
+            declined: 0,
+        }
     }
 
     /// Counts a node that agreed.
@@ -133,11 +140,16 @@ mod tests {
                     match (decided, tally.verdict()) {
                         (None, Verdict::Open) => {}
                         (None, verdict) => decided = Some(verdict),
-                        (Some(before), verdict) => assert_eq!(before, verdict, "n={n} votes={votes:b}"),
+                        (Some(before), verdict) => {
+                            assert_eq!(before, verdict, "n={n} votes={votes:b}")
+                        }
                     }
                 }
-                let expected =
-                    if total >= quorum.majority() { Verdict::Reached } else { Verdict::OutOfReach };
+                let expected = if total >= quorum.majority() {
+                    Verdict::Reached
+                } else {
+                    Verdict::OutOfReach
+                };
                 assert_eq!(decided, Some(expected), "n={n} votes={votes:b}");
             }
         }

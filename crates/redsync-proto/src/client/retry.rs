@@ -10,8 +10,8 @@ use crate::InvalidOption;
 
 /// How long a polling caller waits between two tries.
 ///
-/// The default is a random time from 50 to 250 ms, new for each try, so that callers that collided once do
-/// not collide again. Go's redsync: `WithRetryDelay`, `WithRetryDelayFunc`, `DelayFunc`.
+/// The default is a random time from 50 to 250 ms, new for each try, so that callers that collided
+/// once do not collide again. Go's redsync: `WithRetryDelay`, `WithRetryDelayFunc`, `DelayFunc`.
 #[derive(Clone)]
 pub struct RetryDelay(Kind);
 
@@ -30,7 +30,8 @@ impl RetryDelay {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is zero, which would hammer the servers, or longer than [`RetryDelay::MAX`].
+    /// [`InvalidOption`] when it is zero, which would hammer the servers, or longer than
+    /// [`RetryDelay::MAX`].
     pub fn fixed(delay: Duration) -> Result<Self, InvalidOption> {
         let refuse = |reason: String| Err(InvalidOption::new("retry_delay", reason));
         if delay.is_zero() {
@@ -64,7 +65,10 @@ impl RetryDelay {
 
 impl Default for RetryDelay {
     fn default() -> Self {
-        Self(Kind::Between(Duration::from_millis(50), Duration::from_millis(250)))
+        Self(Kind::Between(
+            Duration::from_millis(50),
+            Duration::from_millis(250),
+        ))
     }
 }
 
@@ -89,8 +93,9 @@ mod tests {
 
     #[test]
     fn the_default_is_random_between_50_and_250_milliseconds() {
-        let delays: Vec<Duration> =
-            (1..500).map(|tries| RetryDelay::default().after(tries, random(tries))).collect();
+        let delays: Vec<Duration> = (1..500)
+            .map(|tries| RetryDelay::default().after(tries, random(tries)))
+            .collect();
         let range = Duration::from_millis(50)..=Duration::from_millis(250);
         assert!(delays.iter().all(|delay| range.contains(delay)));
         assert!(delays.iter().max() > Some(&Duration::from_millis(200)));
@@ -101,16 +106,29 @@ mod tests {
     fn a_function_is_told_the_number_of_tries_and_kept_within_reason() {
         let delay = RetryDelay::function(|tries| Duration::from_millis(u64::from(tries) * 10));
         assert_eq!(delay.after(3, 0), Duration::from_millis(30));
-        assert_eq!(RetryDelay::function(|_| Duration::ZERO).after(1, 0), Duration::from_millis(1));
-        assert_eq!(RetryDelay::function(|_| Duration::MAX).after(1, 0), RetryDelay::MAX);
+        assert_eq!(
+            RetryDelay::function(|_| Duration::ZERO).after(1, 0),
+            Duration::from_millis(1)
+        );
+        assert_eq!(
+            RetryDelay::function(|_| Duration::MAX).after(1, 0),
+            RetryDelay::MAX
+        );
     }
 
     #[test]
     fn nonsense_is_refused_with_a_reason() {
-        assert!(RetryDelay::fixed(Duration::ZERO).unwrap_err().to_string().contains("hammer"));
+        assert!(
+            RetryDelay::fixed(Duration::ZERO)
+                .unwrap_err()
+                .to_string()
+                .contains("hammer")
+        );
         assert!(RetryDelay::fixed(Duration::from_secs(3601)).is_err());
         assert_eq!(
-            RetryDelay::fixed(Duration::from_millis(7)).unwrap().after(9, 0),
+            RetryDelay::fixed(Duration::from_millis(7))
+                .unwrap()
+                .after(9, 0),
             Duration::from_millis(7)
         );
     }

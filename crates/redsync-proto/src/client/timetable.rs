@@ -1,11 +1,11 @@
 //! Schedules the requests of one client's waiters for one lock (protocol §7).
 //!
-//! The client passes in the time, and the nodes' replies and pushes. The [`Timetable`] returns the queue
-//! entries that are due for renewal, the waiters that must yield, and the next deadline. No safety rule
-//! depends on these times: the model checker sends each request at any moment.
+//! The client passes in the time, and the nodes' replies and pushes. The [`Timetable`] returns the
+//! queue entries that are due for renewal, the waiters that must yield, and the next deadline. No
+//! safety rule depends on these times: the model checker sends each request at any moment.
 //!
-//! The names of methods call a queue entry a `place`. To "ask" a node is to send it `enter`, which renews the
-//! entry and also returns a grant whose push was lost.
+//! The names of methods call a queue entry a `place`. To "ask" a node is to send it `enter`, which
+//! renews the entry and also returns a grant whose push was lost.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -16,10 +16,12 @@ use core::time::Duration;
 use crate::node::Placed;
 use crate::{Holder, Instant, Ticket, TimeLeft, Token};
 
-/// One client's waiters for one lock, and what is due when. `W` is the client's own handle of a waiter.
+/// One client's waiters for one lock, and what is due when. `W` is the client's own handle of a
+/// waiter.
 #[derive(Debug)]
 pub struct Timetable<W> {
-    /// The tokens that nodes may push grants for: of waiters, of holders, and of callers that are releasing.
+    /// The tokens that nodes may push grants for: of waiters, of holders, and of callers that are
+    /// releasing.
     entries: BTreeMap<Token, KnownToken<W>>,
     /// The waiters, in the order of their tickets.
     order: BTreeSet<(Ticket, Token)>,
@@ -62,8 +64,9 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
-    /// Adds a waiter, with its `ticket` and the instant at which that was `drawn`. The waiter renews its
-    /// queue entries every `refresh`. Returns its first request, which the caller sends itself.
+    /// Adds a waiter, with its `ticket` and the instant at which that was `drawn`. The waiter
+    /// renews its queue entries every `refresh`. Returns its first request, which the caller sends
+    /// itself.
     pub fn join(
         &mut self,
         waiter: W,
@@ -90,10 +93,12 @@ impl<W: Clone> Timetable<W> {
         asked
     }
 
-    /// Stops scheduling requests for `token`, because its caller has the lock or has given up. The token
-    /// stays known, so that late pushes still find it.
+    /// Stops scheduling requests for `token`, because its caller has the lock or has given up. The
+    /// token stays known, so that late pushes still find it.
     pub fn leave(&mut self, token: &Token, now: Instant) {
-        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else {
+            return;
+        };
         entry.is_waiting = false;
         self.order.remove(&(entry.ticket, token.clone()));
         for (schedule, renewal) in self.nodes.iter_mut().zip(&mut entry.per_node) {
@@ -113,7 +118,9 @@ impl<W: Clone> Timetable<W> {
 
     /// The handle of a known token, and its current ticket.
     pub fn get(&self, token: &Token) -> Option<(&W, Ticket)> {
-        self.entries.get(token).map(|entry| (&entry.waiter, entry.ticket))
+        self.entries
+            .get(token)
+            .map(|entry| (&entry.waiter, entry.ticket))
     }
 
     /// The handles of all known tokens.
@@ -121,14 +128,15 @@ impl<W: Clone> Timetable<W> {
         self.entries.values().map(|entry| &entry.waiter)
     }
 
-    /// True if a caller waits, or if a node queued one within [`LINGER`]. The next caller then enters the
-    /// queue directly, and skips the request to acquire.
+    /// True if a caller waits, or if a node queued one within [`LINGER`]. The next caller then
+    /// enters the queue directly, and skips the request to acquire.
     pub fn is_contended(&self, now: Instant) -> bool {
         !self.order.is_empty() || now < self.queued_at + LINGER
     }
 
-    /// Takes the batch of queue entries that are due for renewal on `node`. After a batch, this returns
-    /// nothing for that node until [`reopen`](Self::reopen) is called, so one request is in flight at a time.
+    /// Takes the batch of queue entries that are due for renewal on `node`. After a batch, this
+    /// returns nothing for that node until [`reopen`](Self::reopen) is called, so one request is in
+    /// flight at a time.
     pub fn due_places(&mut self, node: usize, now: Instant) -> Vec<Asked<W>> {
         if self.nodes[node].poll_at.take_if(|at| *at <= now).is_some() {
             self.freed(node, now);
@@ -152,7 +160,9 @@ impl<W: Clone> Timetable<W> {
             }
         }
         schedule.is_in_flight = !asked.is_empty();
-        too_soon.iter().for_each(|(token, later)| self.ask_by(token, node, *later));
+        too_soon
+            .iter()
+            .for_each(|(token, later)| self.ask_by(token, node, *later));
         asked
     }
 
@@ -164,34 +174,51 @@ impl<W: Clone> Timetable<W> {
         Some(entry.asked(token, now))
     }
 
-    /// The next deadline: when a renewal or a yield is due. `None` if no caller has waited for [`LINGER`], so
-    /// that the timetable can be dropped.
+    /// The next deadline: when a renewal or a yield is due. `None` if no caller has waited for
+    /// [`LINGER`], so that the timetable can be dropped.
     pub fn next_look(&self, now: Instant) -> Option<Instant> {
         if self.order.is_empty() {
             return Some(self.empty_since + LINGER).filter(|end| now < *end);
         }
         let first = |all: &BTreeMap<Due, Token>| all.keys().next().map(|(at, _)| *at);
-        let renewals = self.nodes.iter().filter(|schedule| !schedule.is_in_flight).filter_map(|schedule| {
-            Some(first(&schedule.due).into_iter().chain(schedule.poll_at).min()?.max(schedule.retry_at))
-        });
-        renewals.chain(first(&self.yields)).min().or(Some(now + LINGER))
+        let renewals = self
+            .nodes
+            .iter()
+            .filter(|schedule| !schedule.is_in_flight)
+            .filter_map(|schedule| {
+                Some(
+                    first(&schedule.due)
+                        .into_iter()
+                        .chain(schedule.poll_at)
+                        .min()?
+                        .max(schedule.retry_at),
+                )
+            });
+        renewals
+            .chain(first(&self.yields))
+            .min()
+            .or(Some(now + LINGER))
     }
 
-    /// Records that the request with the last [batch](Self::due_places) for `node` has ended, so that the
-    /// next may be sent.
+    /// Records that the request with the last [batch](Self::due_places) for `node` has ended, so
+    /// that the next may be sent.
     pub fn reopen(&mut self, node: usize) {
         self.nodes[node].is_in_flight = false;
     }
 
-    /// Schedules the renewal of `token`'s queue entry on `node` for `at`, unless it is scheduled earlier
-    /// already.
+    /// Schedules the renewal of `token`'s queue entry on `node` for `at`, unless it is scheduled
+    /// earlier already.
     pub fn ask_by(&mut self, token: &Token, node: usize, at: Instant) {
-        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else {
+            return;
+        };
         let planned = &mut entry.per_node[node].due;
         if planned.is_none_or(|(planned, _)| at < planned) {
             self.last_number += 1;
             let due = (at, self.last_number);
-            planned.replace(due).map(|former| self.nodes[node].due.remove(&former));
+            planned
+                .replace(due)
+                .map(|former| self.nodes[node].due.remove(&former));
             self.nodes[node].due.insert(due, token.clone());
         }
     }
@@ -203,16 +230,18 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
-    /// Records that the client may have missed replies or pushes of `node`. All waiters renew their entries
-    /// there at once.
+    /// Records that the client may have missed replies or pushes of `node`. All waiters renew their
+    /// entries there at once.
     pub fn interrupted(&mut self, node: usize, now: Instant) {
         let tokens: Vec<Token> = self.order.iter().map(|(_, token)| token.clone()).collect();
-        tokens.iter().for_each(|token| self.ask_by(token, node, now));
+        tokens
+            .iter()
+            .for_each(|token| self.ask_by(token, node, now));
         self.nodes[node].retry_at = now;
     }
 
-    /// Records the reply of `node` to one waiter's `enter`, and schedules the next renewal. A node that
-    /// cannot push passes `ask_within`, the interval at which the first waiter polls it.
+    /// Records the reply of `node` to one waiter's `enter`, and schedules the next renewal. A node
+    /// that cannot push passes `ask_within`, the interval at which the first waiter polls it.
     pub fn placed(
         &mut self,
         node: usize,
@@ -222,76 +251,112 @@ impl<W: Clone> Timetable<W> {
         now: Instant,
     ) {
         let early = jitter(&asked.token, self.last_number) / 10.0;
-        self.ask_by(&asked.token, node, asked.sent + asked.refresh.mul_f64(1.0 - early));
-        let Placed::Queued(position) = placed else { return };
+        self.ask_by(
+            &asked.token,
+            node,
+            asked.sent + asked.refresh.mul_f64(1.0 - early),
+        );
+        let Placed::Queued(position) = placed else {
+            return;
+        };
         if let Some(within) = ask_within {
-            self.ask_by(&asked.token, node, now + within * position.clamp(1, 20) as u32);
+            self.ask_by(
+                &asked.token,
+                node,
+                now + within * position.clamp(1, 20) as u32,
+            );
         }
         self.queued_at = now;
-        let is_first = self.order.first().is_some_and(|(_, first)| *first == asked.token);
+        let is_first = self
+            .order
+            .first()
+            .is_some_and(|(_, first)| *first == asked.token);
         let schedule = &mut self.nodes[node];
         if is_first || schedule.position == 0 || position < schedule.position {
             schedule.position = position;
         }
     }
 
-    /// Records that `node` has answered, and who has its lease. Call this after [`placed`](Self::placed).
+    /// Records that `node` has answered, and who has its lease. Call this after
+    /// [`placed`](Self::placed).
     pub fn answered(&mut self, node: usize, holder: &Holder, now: Instant) {
-        let is_ours = || self.entries.keys().any(|token| token.as_str() == holder.token());
+        let is_ours = || {
+            self.entries
+                .keys()
+                .any(|token| token.as_str() == holder.token())
+        };
         // A holder that uses another library hands nothing over. So the first waiter polls.
         let is_foreign = holder.owner().is_none() && !is_ours();
         let schedule = &mut self.nodes[node];
-        let behind = |first, most| STAGGER * schedule.position.saturating_sub(first).min(most) as u32;
+        let behind =
+            |first, most| STAGGER * schedule.position.saturating_sub(first).min(most) as u32;
         // The first two waiters both poll when the lease ends, because the first may be gone.
         let end = match holder.time_left() {
             TimeLeft::For(left) => Some(now + left + CLOCK_MARGIN + behind(2, 100)),
             TimeLeft::Forever | TimeLeft::Unknown => None,
         };
-        schedule.poll_at =
-            end.into_iter().chain(is_foreign.then(|| now + FOREIGN_POLL_INTERVAL + behind(1, 50))).min();
+        schedule.poll_at = end
+            .into_iter()
+            .chain(is_foreign.then(|| now + FOREIGN_POLL_INTERVAL + behind(1, 50)))
+            .min();
         (schedule.failures, schedule.retry_at) = (0, now);
     }
 
-    /// Records that a request to `node` has failed. Its waiters retry after a back-off, which doubles with
-    /// each failure.
-    pub fn failed<'a>(&mut self, node: usize, asked: impl Iterator<Item = &'a Asked<W>> + Clone, now: Instant)
-    where
+    /// Records that a request to `node` has failed. Its waiters retry after a back-off, which
+    /// doubles with each failure.
+    pub fn failed<'a>(
+        &mut self,
+        node: usize,
+        asked: impl Iterator<Item = &'a Asked<W>> + Clone,
+        now: Instant,
+    ) where
         W: 'a,
     {
         let schedule = &mut self.nodes[node];
         schedule.failures = schedule.failures.saturating_add(1);
-        let most = asked.clone().map(|asked| asked.refresh).fold(MAX_BACKOFF, Duration::min);
+        let most = asked
+            .clone()
+            .map(|asked| asked.refresh)
+            .fold(MAX_BACKOFF, Duration::min);
         let at = now + (BASE_BACKOFF * (1 << schedule.failures.min(12))).min(most);
         schedule.retry_at = at;
         asked.for_each(|asked| self.ask_by(&asked.token, node, at));
     }
 
-    /// Corrects the ticket of `token` for a wrong wall clock. `correct` gets the current ticket and the
-    /// instant at which it was drawn, and may return a new one. That is sent to all nodes at once.
+    /// Corrects the ticket of `token` for a wrong wall clock. `correct` gets the current ticket and
+    /// the instant at which it was drawn, and may return a new one. That is sent to all nodes at
+    /// once.
     pub fn correct(
         &mut self,
         token: &Token,
         now: Instant,
         correct: impl FnOnce(Ticket, Instant) -> Option<Ticket>,
     ) {
-        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else { return };
-        let Some(ticket) = correct(entry.ticket, entry.drawn) else { return };
+        let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else {
+            return;
+        };
+        let Some(ticket) = correct(entry.ticket, entry.drawn) else {
+            return;
+        };
         self.order.remove(&(entry.ticket, token.clone()));
         self.order.insert((ticket, token.clone()));
         entry.ticket = ticket;
         (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now));
     }
 
-    /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the leases: it then
-    /// yields after one to two windows, unless it reaches a majority first. `None` cancels the yield. Returns
-    /// the time of a newly scheduled yield.
+    /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the
+    /// leases: it then yields after one to two windows, unless it reaches a majority first. `None`
+    /// cancels the yield. Returns the time of a newly scheduled yield.
     pub fn schedule_yield(
         &mut self,
         token: &Token,
         window: Option<Duration>,
         now: Instant,
     ) -> Option<Instant> {
-        let entry = self.entries.get_mut(token).filter(|entry| entry.is_waiting)?;
+        let entry = self
+            .entries
+            .get_mut(token)
+            .filter(|entry| entry.is_waiting)?;
         let Some(window) = window else {
             entry.yields_at.take().map(|due| self.yields.remove(&due));
             return None;
@@ -301,7 +366,10 @@ impl<W: Clone> Timetable<W> {
         }
         self.last_number += 1;
         let pause = (window * (1 << entry.futile_yields.min(8))).min(entry.refresh);
-        let due = (now + pause.mul_f64(1.0 + jitter(token, self.last_number)), self.last_number);
+        let due = (
+            now + pause.mul_f64(1.0 + jitter(token, self.last_number)),
+            self.last_number,
+        );
         entry.yields_at = Some(due);
         self.yields.insert(due, token.clone());
         Some(due.0)
@@ -309,15 +377,24 @@ impl<W: Clone> Timetable<W> {
 
     /// Another name for [`schedule_yield`](Self::schedule_yield).
     #[doc(hidden)]
-    pub fn has_minority(&mut self, token: &Token, window: Option<Duration>, now: Instant) -> Option<Instant> {
+    pub fn has_minority(
+        &mut self,
+        token: &Token,
+        window: Option<Duration>,
+        now: Instant,
+    ) -> Option<Instant> {
         self.schedule_yield(token, window, now)
     }
 
-    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the lease
-    /// again, the next window doubles.
+    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the
+    /// lease again, the next window doubles.
     pub fn yielded(&mut self, token: &Token, in_vain: bool) {
         if let Some(entry) = self.entries.get_mut(token) {
-            entry.futile_yields = if in_vain { entry.futile_yields.saturating_add(1) } else { 0 };
+            entry.futile_yields = if in_vain {
+                entry.futile_yields.saturating_add(1)
+            } else {
+                0
+            };
         }
     }
 }
@@ -335,13 +412,20 @@ struct KnownToken<W> {
     /// One for each node.
     per_node: Box<[EntrySchedule]>,
     yields_at: Option<Due>,
-    /// How many yields in a row failed or returned the same lease. Each doubles the delay of the next.
+    /// How many yields in a row failed or returned the same lease. Each doubles the delay of the
+    /// next.
     futile_yields: u32,
 }
 
 impl<W: Clone> KnownToken<W> {
     fn asked(&self, token: Token, sent: Instant) -> Asked<W> {
-        Asked { waiter: self.waiter.clone(), token, ticket: self.ticket, sent, refresh: self.refresh }
+        Asked {
+            waiter: self.waiter.clone(),
+            token,
+            ticket: self.ticket,
+            sent,
+            refresh: self.refresh,
+        }
     }
 }
 
@@ -351,8 +435,8 @@ struct NodeSchedule {
     due: BTreeMap<Due, Token>,
     /// The position of this client's first waiter.
     position: u64,
-    /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses another
-    /// library.
+    /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses
+    /// another library.
     poll_at: Option<Instant>,
     is_in_flight: bool,
     failures: u32,
@@ -368,11 +452,11 @@ struct EntrySchedule {
 }
 
 impl EntrySchedule {
-    /// Takes the renewal that is due at `now`. If the rate limit forbids it, returns the instant from which
-    /// it is allowed.
+    /// Takes the renewal that is due at `now`. If the rate limit forbids it, returns the instant
+    /// from which it is allowed.
     ///
-    /// Without the limit, a node with a wrong clock or false replies could trigger a new request with every
-    /// reply.
+    /// Without the limit, a node with a wrong clock or false replies could trigger a new request
+    /// with every reply.
     fn take(&mut self, now: Instant, refresh: Duration) -> Result<(), Instant> {
         self.due = None;
         let every = MIN_RENEWAL_GAP.min(refresh / 4);
@@ -386,11 +470,13 @@ impl EntrySchedule {
 }
 
 fn take_first(all: &mut BTreeMap<Due, Token>, until: Instant) -> Option<Token> {
-    all.first_entry().filter(|first| first.key().0 <= until).map(|first| first.remove())
+    all.first_entry()
+        .filter(|first| first.key().0 <= until)
+        .map(|first| first.remove())
 }
 
-/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can repeat its
-/// schedule.
+/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can
+/// repeat its schedule.
 fn jitter(token: &Token, salt: u64) -> f64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     for byte in token.as_str().bytes().take(16) {
@@ -399,15 +485,16 @@ fn jitter(token: &Token, salt: u64) -> f64 {
     (hash >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-/// How long after the end of a lease or a quarantine a waiter polls, because clocks are not exact to the
-/// millisecond.
+/// How long after the end of a lease or a quarantine a waiter polls, because clocks are not exact
+/// to the millisecond.
 pub const CLOCK_MARGIN: Duration = Duration::from_millis(3);
 
-/// How long the client keeps a timetable without waiters. For this long after a caller had to wait, the next
-/// caller enters the queue directly.
+/// How long the client keeps a timetable without waiters. For this long after a caller had to wait,
+/// the next caller enters the queue directly.
 pub const LINGER: Duration = Duration::from_secs(1);
 
-/// How many queue entries one request renews. A script with this many keeps a server busy for a millisecond.
+/// How many queue entries one request renews. A script with this many keeps a server busy for a
+/// millisecond.
 const MAX_BATCH: usize = 256;
 
 /// The delay between the polls of neighbours in the queue, which avoids a stampede.
@@ -420,8 +507,8 @@ const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(80);
 const BASE_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The rate limit: the average gap between renewals of one entry is at least this, or `refresh` / 4 if that
-/// is less.
+/// The rate limit: the average gap between renewals of one entry is at least this, or `refresh` / 4
+/// if that is less.
 const MIN_RENEWAL_GAP: Duration = Duration::from_millis(20);
 
 /// How many renewals may exceed the rate limit in one burst.

@@ -1,6 +1,6 @@
-//! How long a client may trust its lock. It keeps a cautious end for its lease on each node, and the lock is
-//! valid while a majority of these ends lies in the future. The allowance for clock drift and the time-out of
-//! a request are here too, because both are shares of the expiry.
+//! How long a client may trust its lock. It keeps a cautious end for its lease on each node, and
+//! the lock is valid while a majority of these ends lies in the future. The allowance for clock
+//! drift and the time-out of a request are here too, because both are shares of the expiry.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -9,8 +9,8 @@ use core::time::Duration;
 
 use crate::{Expiry, Instant, InvalidOption, Quorum};
 
-/// The share of the expiry that is allowed for clocks running at different speeds. Default 0.01, range [0,
-/// 1).
+/// The share of the expiry that is allowed for clocks running at different speeds. Default 0.01,
+/// range [0, 1).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct DriftFactor(f64);
 
@@ -19,13 +19,16 @@ impl DriftFactor {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is not in [0, 1): a negative drift would trust a lease beyond its end, and
-    /// from 1 on nothing would be left of it.
+    /// [`InvalidOption`] when it is not in [0, 1): a negative drift would trust a lease beyond its
+    /// end, and from 1 on nothing would be left of it.
     pub fn new(factor: f64) -> Result<Self, InvalidOption> {
         if (0.0..1.0).contains(&factor) {
             Ok(Self(factor))
         } else {
-            Err(InvalidOption::new("drift_factor", format!("{factor} is not in [0, 1)")))
+            Err(InvalidOption::new(
+                "drift_factor",
+                format!("{factor} is not in [0, 1)"),
+            ))
         }
     }
 }
@@ -50,16 +53,23 @@ impl Drift {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it would leave nothing of the expiry: such a lock could never be held.
+    /// [`InvalidOption`] when it would leave nothing of the expiry: such a lock could never be
+    /// held.
     pub fn of(expiry: Expiry, factor: DriftFactor) -> Result<Self, InvalidOption> {
-        // Rounded up, on the cautious side. Beyond 2^53 ns a double is exact to less than the floor.
+        // Rounded up, on the cautious side. Beyond 2^53 ns a double is exact to less than the
+        // floor.
         let share = expiry.as_duration().as_nanos() as f64 * factor.0;
         let whole = share as u64;
-        let nanos = if (whole as f64) < share { whole.saturating_add(1) } else { whole };
+        let nanos = if (whole as f64) < share {
+            whole.saturating_add(1)
+        } else {
+            whole
+        };
         let drift = Duration::from_nanos(nanos).saturating_add(Self::FLOOR);
         if drift >= expiry.as_duration() {
-            let reason =
-                format!("{expiry} leaves no time to hold: {drift:?} of it are allowed for clock drift");
+            let reason = format!(
+                "{expiry} leaves no time to hold: {drift:?} of it are allowed for clock drift"
+            );
             return Err(InvalidOption::new("expiry", reason));
         }
         Ok(Self(drift))
@@ -71,10 +81,11 @@ impl Drift {
     }
 }
 
-/// When each node's lease ends, as far as the client can be certain. `valid_until` follows from that.
+/// When each node's lease ends, as far as the client can be certain. `valid_until` follows from
+/// that.
 ///
-/// SAFETY RULE (protocol §3): an end is `sent + expiry − drift`. The client reads `sent` *before* it sends
-/// the first byte. The node grants later than that, so its own lease ends later.
+/// SAFETY RULE (protocol §3): an end is `sent + expiry − drift`. The client reads `sent` *before*
+/// it sends the first byte. The node grants later than that, so its own lease ends later.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseEnds {
     quorum: Quorum,
@@ -86,7 +97,11 @@ pub struct LeaseEnds {
 impl LeaseEnds {
     /// No lease on any node.
     pub fn none(quorum: Quorum) -> Self {
-        Self { quorum, ends: vec![None; quorum.nodes()].into(), valid_until: None }
+        Self {
+            quorum,
+            ends: vec![None; quorum.nodes()].into(),
+            valid_until: None,
+        }
     }
 
     /// How long a lease is certainly valid, counted from before the client sends its request.
@@ -112,8 +127,8 @@ impl LeaseEnds {
         }
     }
 
-    /// Limits every lease end to `end`. Call this before sending a request that may shorten the leases: nodes
-    /// may apply it even if the client never sees a reply.
+    /// Limits every lease end to `end`. Call this before sending a request that may shorten the
+    /// leases: nodes may apply it even if the client never sees a reply.
     pub fn cap(&mut self, end: Instant) {
         for lease in self.ends.iter_mut().flatten() {
             *lease = (*lease).min(end);
@@ -121,10 +136,11 @@ impl LeaseEnds {
         self.valid_until = self.valid_until.map(|until| until.min(end));
     }
 
-    /// SAFETY RULE (protocol §3): the M-th largest lease end. Until then, and no longer, a majority of the
-    /// leases is valid.
+    /// SAFETY RULE (protocol §3): the M-th largest lease end. Until then, and no longer, a majority
+    /// of the leases is valid.
     ///
-    /// `None` if fewer than M nodes have granted. Acquiring, extending and losing all follow from this rule.
+    /// `None` if fewer than M nodes have granted. Acquiring, extending and losing all follow from
+    /// this rule.
     pub const fn valid_until(&self) -> Option<Instant> {
         self.valid_until
     }
@@ -135,8 +151,19 @@ impl LeaseEnds {
             return None;
         }
         // N is small: counts, for each end, how many leases last at least as long.
-        let standing = |end: Instant| self.ends.iter().flatten().filter(|other| **other >= end).count();
-        self.ends.iter().flatten().copied().filter(|end| standing(*end) >= majority).max()
+        let standing = |end: Instant| {
+            self.ends
+                .iter()
+                .flatten()
+                .filter(|other| **other >= end)
+                .count()
+        };
+        self.ends
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|end| standing(*end) >= majority)
+            .max()
     }
 }
 
@@ -154,7 +181,10 @@ impl TimeoutFactor {
         if factor > 0.0 && factor < 1.0 {
             Ok(Self(factor))
         } else {
-            Err(InvalidOption::new("timeout_factor", format!("{factor} is not between 0 and 1")))
+            Err(InvalidOption::new(
+                "timeout_factor",
+                format!("{factor} is not between 0 and 1"),
+            ))
         }
     }
 }
@@ -165,8 +195,8 @@ impl Default for TimeoutFactor {
     }
 }
 
-/// How long one node may take to answer, once it is connected: expiry × timeout factor, but at least 50 ms,
-/// at most 2 s, and never longer than the expiry.
+/// How long one node may take to answer, once it is connected: expiry × timeout factor, but at
+/// least 50 ms, at most 2 s, and never longer than the expiry.
 ///
 /// A share alone would be too tight for short leases and absurd for long ones, hence the clamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,8 +209,13 @@ impl RequestTimeout {
 
     /// The timeout of requests for leases of `expiry`.
     pub fn of(expiry: Expiry, factor: TimeoutFactor) -> Self {
-        let share = Duration::from_nanos((expiry.as_duration().as_nanos() as f64 * factor.0) as u64);
-        Self(share.clamp(Self::LEAST, Self::MOST).min(expiry.as_duration()))
+        let share =
+            Duration::from_nanos((expiry.as_duration().as_nanos() as f64 * factor.0) as u64);
+        Self(
+            share
+                .clamp(Self::LEAST, Self::MOST)
+                .min(expiry.as_duration()),
+        )
     }
 
     /// The same, but at most `most`.
@@ -218,7 +253,9 @@ mod tests {
 
     #[test]
     fn an_expiry_that_drift_eats_up_is_refused() {
-        let message = Drift::of(expiry(2), DriftFactor::default()).unwrap_err().to_string();
+        let message = Drift::of(expiry(2), DriftFactor::default())
+            .unwrap_err()
+            .to_string();
         assert_eq!(
             message,
             "invalid expiry: 2ms leaves no time to hold: 2.02ms of it are allowed for clock drift"
@@ -242,7 +279,10 @@ mod tests {
     #[test]
     fn a_lease_is_trusted_from_before_it_was_asked_for_and_not_to_its_end() {
         let drift = Drift::of(expiry(8000), DriftFactor::default()).unwrap();
-        assert_eq!(at(1000) + LeaseEnds::trusted(expiry(8000), drift), at(1000 + 8000 - 82));
+        assert_eq!(
+            at(1000) + LeaseEnds::trusted(expiry(8000), drift),
+            at(1000 + 8000 - 82)
+        );
     }
 
     #[test]
@@ -270,7 +310,8 @@ mod tests {
 
     #[test]
     fn the_request_timeout_is_clamped() {
-        let timeout = |millis| RequestTimeout::of(expiry(millis), TimeoutFactor::default()).as_duration();
+        let timeout =
+            |millis| RequestTimeout::of(expiry(millis), TimeoutFactor::default()).as_duration();
         assert_eq!(timeout(8000), Duration::from_millis(400));
         assert_eq!(timeout(100), Duration::from_millis(50));
         assert_eq!(timeout(20), Duration::from_millis(20));

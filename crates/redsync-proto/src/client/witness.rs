@@ -1,8 +1,8 @@
 //! What a caller knows about a single server's restart, because it has seen a holder before it.
 //!
-//! With one server the restart guard is off, because it would delay every lock after each start. But a caller
-//! that has seen the lock taken knows that a restart may have lost a live lease. For that caller alone, the
-//! restarted server is in quarantine.
+//! With one server the restart guard is off, because it would delay every lock after each start.
+//! But a caller that has seen the lock taken knows that a restart may have lost a live lease. For
+//! that caller alone, the restarted server is in quarantine.
 
 use alloc::string::String;
 use core::time::Duration;
@@ -25,9 +25,9 @@ pub struct Witness(Option<(u64, String)>);
 impl Witness {
     /// Records that the server named `holder` during `run`.
     ///
-    /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the server has
-    /// kept its data. Any other may be a waiter that got the lost lease's place. All readers have the same
-    /// name.
+    /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the
+    /// server has kept its data. Any other may be a waiter that got the lost lease's place. All
+    /// readers have the same name.
     pub fn saw(&mut self, holder: &str, run: ServerRun) {
         let is_news = match &self.0 {
             None => true,
@@ -41,7 +41,8 @@ impl Witness {
 
     /// The uptime by which the [`Quarantine`](crate::Quarantine) judges a grant during `run`.
     ///
-    /// SAFETY RULE (protocol §10): a call that has seen a holder does not trust a server that started later.
+    /// SAFETY RULE (protocol §10): a call that has seen a holder does not trust a server that
+    /// started later.
     pub fn uptime(&self, run: ServerRun) -> Uptime {
         match self.0 {
             Some((number, _)) if number != run.number => Uptime::AtLeast(run.uptime),
@@ -55,12 +56,17 @@ mod tests {
     use super::*;
 
     const fn run(number: u64) -> ServerRun {
-        ServerRun { number, uptime: Duration::from_secs(1) }
+        ServerRun {
+            number,
+            uptime: Duration::from_secs(1),
+        }
     }
 
     fn doubts_after(sights: &[(&str, u64)]) -> bool {
         let mut witness = Witness::default();
-        sights.iter().for_each(|(holder, number)| witness.saw(holder, run(*number)));
+        sights
+            .iter()
+            .for_each(|(holder, number)| witness.saw(holder, run(*number)));
         witness.uptime(run(1)) != Uptime::Unbroken
     }
 

@@ -1,5 +1,5 @@
-//! A node's state for one name: the lease and the fence counter. Readers share one lease. Each reader also
-//! has an end of its own, and the shared lease lasts until the latest of them.
+//! A node's state for one name: the lease and the fence counter. Readers share one lease. Each
+//! reader also has an end of its own, and the shared lease lasts until the latest of them.
 
 use alloc::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ pub struct Lock<T> {
 }
 
 impl<T: NodeToken> Lock<T> {
-    /// Drops the readers, the lease and the counter if they have expired. The other methods assume that this
-    /// was called.
+    /// Drops the readers, the lease and the counter if they have expired. The other methods assume
+    /// that this was called.
     pub fn expire(&mut self, now: Instant) {
         self.readers.retain(|_, end| now < *end);
         self.counter.take_if(|counter| counter.kept_until <= now);
@@ -32,7 +32,9 @@ impl<T: NodeToken> Lock<T> {
 
     /// Returns the holder, or `None` if the name is free.
     pub fn holder(&self, now: Instant) -> Option<T::Holder> {
-        self.lease.as_ref().map(|lease| T::holder(lease.token.as_ref(), lease.end.saturating_since(now)))
+        self.lease
+            .as_ref()
+            .map(|lease| T::holder(lease.token.as_ref(), lease.end.saturating_since(now)))
     }
 
     /// True if `token` has the lease, alone or as a reader.
@@ -42,7 +44,9 @@ impl<T: NodeToken> Lock<T> {
 
     /// True if the name is free, or if readers have the lease and `token` is a reader's too.
     pub fn is_free_for(&self, token: &T) -> bool {
-        self.lease.as_ref().is_none_or(|lease| lease.token.is_none() && token.is_shared())
+        self.lease
+            .as_ref()
+            .is_none_or(|lease| lease.token.is_none() && token.is_shared())
     }
 
     /// Returns when the lease of `token` ends, if it has one. A reader has its own end.
@@ -56,17 +60,26 @@ impl<T: NodeToken> Lock<T> {
 
     /// Returns when the lease ends, if readers have it.
     pub fn read_until(&self) -> Option<Instant> {
-        self.lease.as_ref().filter(|lease| lease.token.is_none()).map(|lease| lease.end)
+        self.lease
+            .as_ref()
+            .filter(|lease| lease.token.is_none())
+            .map(|lease| lease.end)
     }
 
     /// Returns the counter, unless it [is spent](Counter::is_spent).
     pub fn fence(&self) -> Option<Fence> {
-        self.counter.filter(|counter| !counter.is_spent).map(|counter| counter.fence)
+        self.counter
+            .filter(|counter| !counter.is_spent)
+            .map(|counter| counter.fence)
     }
 
     /// Raises the counter to the proposal, unless it is higher already. Returns the counter.
     pub fn raise(&mut self, proposal: Proposal, now: Instant) -> Option<Fence> {
-        let fresh = Counter { fence: proposal.fence, is_spent: false, kept_until: now };
+        let fresh = Counter {
+            fence: proposal.fence,
+            is_spent: false,
+            kept_until: now,
+        };
         let counter = self.counter.get_or_insert(fresh);
         counter.fence = counter.fence.max(proposal.fence);
         self.keep(proposal, now)
@@ -90,7 +103,10 @@ impl<T: NodeToken> Lock<T> {
             self.readers.insert(token.clone(), end);
             self.end_with_readers();
         } else {
-            self.lease = Some(Lease { token: Some(token.clone()), end });
+            self.lease = Some(Lease {
+                token: Some(token.clone()),
+                end,
+            });
         }
     }
 
@@ -106,14 +122,23 @@ impl<T: NodeToken> Lock<T> {
 
     /// Sets the lease's end to the latest end of a reader. Without a reader, the name is free.
     fn end_with_readers(&mut self) {
-        self.lease = self.readers.values().max().map(|&end| Lease { token: None, end });
+        self.lease = self
+            .readers
+            .values()
+            .max()
+            .map(|&end| Lease { token: None, end });
         self.have_counted &= self.lease.is_some();
     }
 }
 
 impl<T> Default for Lock<T> {
     fn default() -> Self {
-        Self { lease: None, readers: BTreeMap::new(), have_counted: false, counter: None }
+        Self {
+            lease: None,
+            readers: BTreeMap::new(),
+            have_counted: false,
+            counter: None,
+        }
     }
 }
 
@@ -131,8 +156,9 @@ pub struct Lease<T> {
 pub struct Counter {
     /// The last fence.
     pub fence: Fence,
-    /// True once the counter has reached [`Fence::MAX`] and a hand-over has granted the lease without a
-    /// fence. The counter is then hidden, so that this holder does not get an earlier holder's fence.
+    /// True once the counter has reached [`Fence::MAX`] and a hand-over has granted the lease
+    /// without a fence. The counter is then hidden, so that this holder does not get an earlier
+    /// holder's fence.
     pub is_spent: bool,
     /// When the node forgets it.
     pub kept_until: Instant,

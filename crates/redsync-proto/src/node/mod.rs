@@ -1,9 +1,9 @@
-//! The rules by which a node handles requests for one name. The memory store, SQLite and the model checker
-//! run this code. Redis runs the same rules as Lua scripts.
+//! The rules by which a node handles requests for one name. The memory store, SQLite and the model
+//! checker run this code. Redis runs the same rules as Lua scripts.
 //!
-//! A node loads the name's [`Lock`], and runs one request as a [`Step`]. Then it stores the lock and sends
-//! the step's pushes. A queue can be long, so it is not loaded: the step accesses it through the trait
-//! [`Queue`].
+//! A node loads the name's [`Lock`], and runs one request as a [`Step`]. Then it stores the lock
+//! and sends the step's pushes. A queue can be long, so it is not loaded: the step accesses it
+//! through the trait [`Queue`].
 
 mod lock;
 pub(crate) mod queue;
@@ -16,8 +16,8 @@ pub use self::lock::{Counter, Lease, Lock};
 pub use self::step::Step;
 use crate::{Expiry, Fence, Holder, Instant, Proposal, Round, Ticket, TimeLeft, Token};
 
-/// Stores the waiters for one name, in the order of ticket, then token. [`NodeQueue`](crate::NodeQueue) does
-/// so in memory.
+/// Stores the waiters for one name, in the order of ticket, then token.
+/// [`NodeQueue`](crate::NodeQueue) does so in memory.
 pub trait Queue<T> {
     /// How the node pushes to a waiter.
     type Contact: Clone;
@@ -40,8 +40,8 @@ pub trait Queue<T> {
     /// [`first`](Self::first) instead.
     fn drop_before(&mut self, first: Option<&T>);
 
-    /// Returns the position of each token in `places`, counted from 1. For a token that is not queued, any
-    /// number will do.
+    /// Returns the position of each token in `places`, counted from 1. For a token that is not
+    /// queued, any number will do.
     fn positions(&self, places: &[Place<T>]) -> Result<Vec<u64>, Self::Error>;
 }
 
@@ -68,8 +68,8 @@ pub struct QueuedWaiter<C> {
 impl<C> QueuedWaiter<C> {
     /// True if the entry has not expired at `now`.
     ///
-    /// Stores may delete an entry from its deadline on: SQLite when it opens a file, and Redis by the TTL of
-    /// the queue's key.
+    /// Stores may delete an entry from its deadline on: SQLite when it opens a file, and Redis by
+    /// the TTL of the queue's key.
     pub fn is_alive_at(&self, now: Instant) -> bool {
         now < self.deadline
     }
@@ -80,7 +80,8 @@ pub trait NodeToken: Clone + Ord {
     /// The type that describes a holder in a reply.
     type Holder;
 
-    /// Describes the holder of a lease with the TTL `left`. `token` is `None` if readers share the lease.
+    /// Describes the holder of a lease with the TTL `left`. `token` is `None` if readers share the
+    /// lease.
     fn holder(token: Option<&Self>, left: Duration) -> Self::Holder;
 
     /// True if this is a reader's token.
@@ -91,7 +92,10 @@ impl NodeToken for Token {
     type Holder = Holder;
 
     fn holder(token: Option<&Self>, left: Duration) -> Holder {
-        Holder::new(token.map_or(Self::READERS, Self::as_str), TimeLeft::For(left))
+        Holder::new(
+            token.map_or(Self::READERS, Self::as_str),
+            TimeLeft::For(left),
+        )
     }
 
     fn is_shared(&self) -> bool {
@@ -128,15 +132,16 @@ pub enum Acquired<H> {
     Granted(Option<Fence>),
     /// Another token has it.
     Taken(H),
-    /// The client asked for a fence, and the counter has reached [`Fence::MAX`]. The node granted nothing.
+    /// The client asked for a fence, and the counter has reached [`Fence::MAX`]. The node granted
+    /// nothing.
     Uncountable,
 }
 
 /// The result of one request to join the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Placed {
-    /// The token has the lease, for its expiry from now on. If it asked for a fence, this is the lock's
-    /// current counter.
+    /// The token has the lease, for its expiry from now on. If it asked for a fence, this is the
+    /// lock's current counter.
     Granted(Option<Fence>),
     /// The token waits at this position. 1 is next.
     Queued(u64),
@@ -148,8 +153,8 @@ pub enum Succession {
     /// Grants it to the first waiter in the queue.
     #[default]
     HandOver,
-    /// Frees the name and notifies the first waiter. The first client that asks gets the lease, even one that
-    /// polls and is not in the queue.
+    /// Frees the name and notifies the first waiter. The first client that asks gets the lease,
+    /// even one that polls and is not in the queue.
     Barging,
 }
 
@@ -158,6 +163,7 @@ pub enum Succession {
 pub enum Push {
     /// The waiter has the lease. Contains the counter if it asked for a fence.
     Granted(Option<Fence>),
-    /// The waiter should send `enter` again: the name is free, or the readers' lease ends sooner than before.
+    /// The waiter should send `enter` again: the name is free, or the readers' lease ends sooner
+    /// than before.
     Freed,
 }

@@ -1,5 +1,5 @@
-//! The queue for one name, in memory. A sorted set gives the order of the waiters, and a map finds the entry
-//! of a token.
+//! The queue for one name, in memory. A sorted set gives the order of the waiters, and a map finds
+//! the entry of a token.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -8,8 +8,8 @@ use core::convert::Infallible;
 use super::{Entry, NodeToken, Place, Queue, QueuedWaiter};
 use crate::{Instant, Ticket, Token};
 
-/// The waiters for one name on one node, in the order of their tickets. `C` is how the node pushes a grant to
-/// a waiter.
+/// The waiters for one name on one node, in the order of their tickets. `C` is how the node pushes
+/// a grant to a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NodeQueue<C, T = Token> {
     order: BTreeSet<(Ticket, T)>,
@@ -25,7 +25,10 @@ impl<C, T: NodeToken> Default for NodeQueue<C, T> {
 impl<C, T: NodeToken> NodeQueue<C, T> {
     /// A queue in which no token waits.
     pub const fn new() -> Self {
-        Self { order: BTreeSet::new(), entries: BTreeMap::new() }
+        Self {
+            order: BTreeSet::new(),
+            entries: BTreeMap::new(),
+        }
     }
 
     /// Adds a queue entry for `token`, or renews its entry.
@@ -43,10 +46,11 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
         }
     }
 
-    /// Removes and returns the next live waiter. If `only_readers` is set and that waiter is a writer, it
-    /// stays queued, and the result is `None`.
+    /// Removes and returns the next live waiter. If `only_readers` is set and that waiter is a
+    /// writer, it stays queued, and the result is `None`.
     ///
-    /// Drops every waiter before it whose entry has expired, or for which `is_reachable` returns false.
+    /// Drops every waiter before it whose entry has expired, or for which `is_reachable` returns
+    /// false.
     ///
     /// This is for nodes that other crates implement. redsync's own nodes choose the next waiter in
     /// [`Step`](crate::node::Step).
@@ -76,7 +80,9 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
 
     /// The waiters in the order of the queue.
     pub fn iter(&self) -> impl Iterator<Item = (&T, &QueuedWaiter<C>)> {
-        self.order.iter().filter_map(|(_, token)| self.entries.get_key_value(token))
+        self.order
+            .iter()
+            .filter_map(|(_, token)| self.entries.get_key_value(token))
     }
 
     /// The number of waiters.
@@ -92,7 +98,8 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
     /// The position of `token`, counted from 1, if it is queued.
     pub fn position(&self, token: &T) -> Option<u64> {
         let place = (self.entries.get(token)?.ticket, token.clone());
-        // Searches from both ends at once: new waiters are last, and nodes ask most often for the first.
+        // Searches from both ends at once: new waiters are last, and nodes ask most often for the
+        // first.
         let mut before = self.order.range(..&place);
         let mut after = self.order.range(&place..);
         let mut steps = 0_u64;
@@ -137,7 +144,10 @@ impl<C: Clone, T: NodeToken> Queue<T> for NodeQueue<C, T> {
     }
 
     fn positions(&self, places: &[Place<T>]) -> Result<Vec<u64>, Infallible> {
-        Ok(places.iter().map(|place| self.position(&place.claim.token).unwrap_or_default()).collect())
+        Ok(places
+            .iter()
+            .map(|place| self.position(&place.claim.token).unwrap_or_default())
+            .collect())
     }
 }
 
@@ -172,7 +182,9 @@ mod tests {
             queue.enter(&token(number), waiter(ticket, 100));
         }
         let order: Vec<Token> = core::iter::from_fn(|| {
-            queue.next(Instant::default(), false, |_, _| true).map(|(token, _)| token)
+            queue
+                .next(Instant::default(), false, |_, _| true)
+                .map(|(token, _)| token)
         })
         .collect();
         assert_eq!(order, [token(1), token(2), token(0)]);
@@ -182,7 +194,13 @@ mod tests {
     fn the_dead_are_skipped_and_dropped() {
         let mut queue = NodeQueue::new();
         queue.enter(&token(0), waiter(1, 5));
-        queue.enter(&token(1), QueuedWaiter { contact: false, ..waiter(2, 100) });
+        queue.enter(
+            &token(1),
+            QueuedWaiter {
+                contact: false,
+                ..waiter(2, 100)
+            },
+        );
         queue.enter(&token(2), waiter(3, 100));
         let next = queue.next(Instant::from_nanos(5), false, |_, waiter| waiter.contact);
         assert_eq!(next.unwrap().0, token(2));
@@ -202,7 +220,10 @@ mod tests {
             let next = queue.next(Instant::from_nanos(5), only_readers, |_, _| true);
             next.map(|(token, _)| token)
         };
-        assert_eq!([next(true), next(true), next(false)], [Some(reader(1)), None, Some(token(1))]);
+        assert_eq!(
+            [next(true), next(true), next(false)],
+            [Some(reader(1)), None, Some(token(1))]
+        );
         assert_eq!(next(true), Some(reader(2)));
     }
 
@@ -212,9 +233,19 @@ mod tests {
         queue.enter(&token(0), waiter(1, 100));
         queue.enter(&token(1), waiter(2, 100));
         queue.enter(&token(0), waiter(3, 100));
-        assert_eq!((queue.position(&token(1)), queue.position(&token(0))), (Some(1), Some(2)));
+        assert_eq!(
+            (queue.position(&token(1)), queue.position(&token(0))),
+            (Some(1), Some(2))
+        );
         assert!(queue.leave(&token(1)) && !queue.leave(&token(1)));
-        assert_eq!((queue.position(&token(1)), queue.position(&token(0)), queue.len()), (None, Some(1), 1));
+        assert_eq!(
+            (
+                queue.position(&token(1)),
+                queue.position(&token(0)),
+                queue.len()
+            ),
+            (None, Some(1), 1)
+        );
     }
 
     proptest! {

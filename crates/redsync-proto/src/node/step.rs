@@ -1,8 +1,8 @@
 //! The five requests that change a name on a node: acquire, extend, enter, yield and release.
 //!
-//! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a hand-over: if
-//! the name is free, the first live waiter gets the lease. The step collects the pushes to such waiters, and
-//! the node sends them afterwards.
+//! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a
+//! hand-over: if the name is free, the first live waiter gets the lease. The step collects the
+//! pushes to such waiters, and the node sends them afterwards.
 
 use alloc::vec::Vec;
 
@@ -21,15 +21,15 @@ pub struct Step<'a, T, Q: Queue<T>> {
     pub wall_micros: u64,
     /// The waiters that the node must notify after the step.
     pub pushes: Vec<(Entry<T, Q::Contact>, Push)>,
-    /// [`Fence::count`], for a grant to the token. The model checker replaces it, to show that simpler rules
-    /// fail.
+    /// [`Fence::count`], for a grant to the token. The model checker replaces it, to show that
+    /// simpler rules fail.
     pub count: fn(&T, Option<Fence>, Fence, u64) -> Option<Fence>,
     is_reachable: &'a dyn Fn(&Q::Contact) -> bool,
 }
 
 impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
-    /// Begins a step, and drops what has expired from `lock`. `is_reachable` says whether a push can reach a
-    /// contact.
+    /// Begins a step, and drops what has expired from `lock`. `is_reachable` says whether a push
+    /// can reach a contact.
     pub fn new(
         lock: &'a mut Lock<T>,
         queue: &'a mut Q,
@@ -39,11 +39,19 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     ) -> Self {
         lock.expire(now);
         let count = |_: &T, counter, proposed, micros| Fence::count(counter, proposed, micros);
-        Self { lock, queue, now, wall_micros, pushes: Vec::new(), count, is_reachable }
+        Self {
+            lock,
+            queue,
+            now,
+            wall_micros,
+            pushes: Vec::new(),
+            count,
+            is_reachable,
+        }
     }
 
-    /// Grants the lease if the name is free, or renews it if the token has it. A reader joins other readers
-    /// only if the queue has no live waiter.
+    /// Grants the lease if the name is free, or renews it if the token has it. A reader joins other
+    /// readers only if the queue has no live waiter.
     pub fn acquire(&mut self, claim: &Claim<T>) -> Result<Acquired<T::Holder>, Q::Error> {
         let had_it = self.lock.is_held_by(&claim.token);
         if !had_it
@@ -54,40 +62,78 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         }
         let fence = match claim.fence {
             None => None,
-            Some(proposal) if had_it && self.lock.fence().is_some() => self.lock.keep(proposal, self.now),
+            Some(proposal) if had_it && self.lock.fence().is_some() => {
+                self.lock.keep(proposal, self.now)
+            }
             Some(proposal) => match self.count_grant(&claim.token, proposal) {
                 None => return Ok(Acquired::Uncountable),
                 counted => counted,
             },
         };
         // A delayed request must not shorten a lease that was extended since.
-        self.lock.grant_at_least(&claim.token, self.now + claim.expiry.as_duration());
+        self.lock
+            .grant_at_least(&claim.token, self.now + claim.expiry.as_duration());
         Ok(Acquired::Granted(fence))
     }
 
-    /// Renews the token's lease, or retakes a free one if `if_free` says so. Either raises the counter to the
-    /// proposal.
+    /// Renews the token's lease, or retakes a free one if `if_free` says so. Either raises the
+    /// counter to the proposal.
     pub fn extend(&mut self, claim: &Claim<T>, if_free: IfFree) -> Extended<T::Holder> {
         let had_it = self.lock.is_held_by(&claim.token);
         let retakes = if_free == IfFree::Retake && self.lock.is_free_for(&claim.token);
         if !had_it && !retakes {
-            return self.lock.holder(self.now).map_or(Extended::NotHeld, Extended::HeldByAnother);
+            return self
+                .lock
+                .holder(self.now)
+                .map_or(Extended::NotHeld, Extended::HeldByAnother);
         }
-        let fence = claim.fence.and_then(|proposal| self.lock.raise(proposal, self.now));
-        self.lock.grant(&claim.token, self.now + claim.expiry.as_duration());
-        if had_it { Extended::Extended(fence) } else { Extended::Retaken }
+        let fence = claim
+            .fence
+            .and_then(|proposal| self.lock.raise(proposal, self.now));
+        self.lock
+            .grant(&claim.token, self.now + claim.expiry.as_duration());
+        if had_it {
+            Extended::Extended(fence)
+        } else {
+            Extended::Retaken
+        }
     }
 
-    /// Queues each token, or renews the queue entry or the lease that it has. Then hands a free lease over.
-    pub fn enter(&mut self, contact: &Q::Contact, places: &[Place<T>]) -> Result<Vec<Placed>, Q::Error> {
-        for &Place { claim: Claim { ref token, expiry, fence }, ticket, round } in places {
+    /// Queues each token, or renews the queue entry or the lease that it has. Then hands a free
+    /// lease over.
+    pub fn enter(
+        &mut self,
+        contact: &Q::Contact,
+        places: &[Place<T>],
+    ) -> Result<Vec<Placed>, Q::Error> {
+        for &Place {
+            claim:
+                Claim {
+                    ref token,
+                    expiry,
+                    fence,
+                },
+            ticket,
+            round,
+        } in places
+        {
             let deadline = self.now + expiry.as_duration();
             if self.lock.is_held_by(token) {
                 self.lock.grant(token, deadline);
                 fence.and_then(|proposal| self.lock.keep(proposal, self.now));
             } else {
                 let contact = contact.clone();
-                self.queue.enter(token, QueuedWaiter { ticket, round, expiry, fence, deadline, contact })?;
+                self.queue.enter(
+                    token,
+                    QueuedWaiter {
+                        ticket,
+                        round,
+                        expiry,
+                        fence,
+                        deadline,
+                        contact,
+                    },
+                )?;
             }
         }
         self.hand_over(places)?;
@@ -95,49 +141,75 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     }
 
     /// Takes the lease back from the token of `place`, which then [enters](Self::enter) the queue.
-    pub fn yield_lease(&mut self, contact: &Q::Contact, place: &Place<T>) -> Result<Vec<Placed>, Q::Error> {
+    pub fn yield_lease(
+        &mut self,
+        contact: &Q::Contact,
+        place: &Place<T>,
+    ) -> Result<Vec<Placed>, Q::Error> {
         self.lock.end(&place.claim.token);
         self.enter(contact, core::slice::from_ref(place))
     }
 
-    /// Ends the lease and the queue entry of `token`. Then passes a free lease on, as `succession` says.
-    pub fn release(&mut self, token: &T, succession: Succession) -> Result<Released<T::Holder>, Q::Error> {
+    /// Ends the lease and the queue entry of `token`. Then passes a free lease on, as `succession`
+    /// says.
+    pub fn release(
+        &mut self,
+        token: &T,
+        succession: Succession,
+    ) -> Result<Released<T::Holder>, Q::Error> {
         let former_end = self.lock.read_until();
         let released = match (self.lock.end(token), self.queue.leave(token)?) {
             (true, _) => Released::Released,
             (_, true) => Released::Left,
-            _ => self.lock.holder(self.now).map_or(Released::NotHeld, Released::HeldByAnother),
+            _ => self
+                .lock
+                .holder(self.now)
+                .map_or(Released::NotHeld, Released::HeldByAnother),
         };
         match succession {
             Succession::Barging if self.lock.lease.is_none() => self.wake_first()?,
             _ => self.hand_over(&[])?,
         }
-        // The readers' lease got shorter. The first waiter may have scheduled its next request for the old
-        // end.
-        if self.lock.read_until().zip(former_end).is_some_and(|(end, former)| end < former) {
+        // The readers' lease got shorter. The first waiter may have scheduled its next request for
+        // the old end.
+        if self
+            .lock
+            .read_until()
+            .zip(former_end)
+            .is_some_and(|(end, former)| end < former)
+        {
             self.wake_first()?;
         }
         Ok(released)
     }
 
-    /// Grants a free lease to the first live waiters: to one writer, or to all readers before the next
-    /// writer. The `requesters` of this step get no push, because the reply carries their grant.
+    /// Grants a free lease to the first live waiters: to one writer, or to all readers before the
+    /// next writer. The `requesters` of this step get no push, because the reply carries their
+    /// grant.
     fn hand_over(&mut self, requesters: &[Place<T>]) -> Result<(), Q::Error> {
         while self.lock.lease.is_none() || self.lock.read_until().is_some() {
             let first = self.first(requesters)?;
-            self.queue.drop_before(first.as_ref().map(|(token, _)| token));
-            let Some((token, waiter)) = first.filter(|(token, _)| self.lock.is_free_for(token)) else {
+            self.queue
+                .drop_before(first.as_ref().map(|(token, _)| token));
+            let Some((token, waiter)) = first.filter(|(token, _)| self.lock.is_free_for(token))
+            else {
                 break;
             };
             self.queue.leave(&token)?;
-            let fence = waiter.fence.and_then(|proposal| self.count_grant(&token, proposal));
-            // A hand-over cannot refuse. If the counter is at its maximum, it grants without a fence.
-            if let (Some(proposal), None, Some(counter)) = (waiter.fence, fence, &mut self.lock.counter) {
+            let fence = waiter
+                .fence
+                .and_then(|proposal| self.count_grant(&token, proposal));
+            // A hand-over cannot refuse. If the counter is at its maximum, it grants without a
+            // fence.
+            if let (Some(proposal), None, Some(counter)) =
+                (waiter.fence, fence, &mut self.lock.counter)
+            {
                 counter.is_spent = true;
                 self.lock.keep(proposal, self.now);
             }
             // A reader may have retaken its lease while it was queued.
-            self.lock.grant_at_least(&token, self.now + waiter.expiry.as_duration());
+            self.lock
+                .grant_at_least(&token, self.now + waiter.expiry.as_duration());
             if !is_among(&token, requesters) {
                 self.pushes.push(((token, waiter), Push::Granted(fence)));
             }
@@ -152,11 +224,11 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         Ok(())
     }
 
-    /// Returns the first live waiter. The `requesters` of this step need no push connection, because the
-    /// reply reaches them.
+    /// Returns the first live waiter. The `requesters` of this step need no push connection,
+    /// because the reply reaches them.
     ///
-    /// SAFETY RULE (protocol §7): the same step skips waiters whose queue entry has expired or whom no push
-    /// can reach. A dead waiter would block the lock for one expiry.
+    /// SAFETY RULE (protocol §7): the same step skips waiters whose queue entry has expired or whom
+    /// no push can reach. A dead waiter would block the lock for one expiry.
     fn first(&mut self, requesters: &[Place<T>]) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
         self.queue.first(|token, waiter| {
             waiter.is_alive_at(self.now)
@@ -166,14 +238,17 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
 
     /// Returns the fence for a new grant to `token`, or `None` if the counter is at its maximum.
     ///
-    /// SAFETY RULE (protocol §14): the first reader's grant raises the counter. A reader beside it gets the
-    /// same fence. Otherwise a reader could get the fence of a former writer.
+    /// SAFETY RULE (protocol §14): the first reader's grant raises the counter. A reader beside it
+    /// gets the same fence. Otherwise a reader could get the fence of a former writer.
     fn count_grant(&mut self, token: &T, proposal: Proposal) -> Option<Fence> {
         match self.lock.counter {
             Some(counter) if counter.is_spent => None,
-            Some(_) if token.is_shared() && self.lock.have_counted => self.lock.keep(proposal, self.now),
+            Some(_) if token.is_shared() && self.lock.have_counted => {
+                self.lock.keep(proposal, self.now)
+            }
             _ => {
-                let fence = (self.count)(token, self.lock.fence(), proposal.fence, self.wall_micros)?;
+                let fence =
+                    (self.count)(token, self.lock.fence(), proposal.fence, self.wall_micros)?;
                 self.lock.have_counted |= token.is_shared();
                 self.lock.raise(Proposal { fence, ..proposal }, self.now)
             }
@@ -182,13 +257,17 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
 
     fn placed(&self, places: &[Place<T>]) -> Result<Vec<Placed>, Q::Error> {
         let granted = |Place { claim, .. }: &Place<T>| {
-            self.lock.is_held_by(&claim.token).then(|| Placed::Granted(claim.fence.and(self.lock.fence())))
+            self.lock
+                .is_held_by(&claim.token)
+                .then(|| Placed::Granted(claim.fence.and(self.lock.fence())))
         };
         if let Some(all) = places.iter().map(granted).collect() {
             return Ok(all);
         }
         let positions = places.iter().zip(self.queue.positions(places)?);
-        Ok(positions.map(|(place, position)| granted(place).unwrap_or(Placed::Queued(position))).collect())
+        Ok(positions
+            .map(|(place, position)| granted(place).unwrap_or(Placed::Queued(position)))
+            .collect())
     }
 }
 

@@ -1,5 +1,5 @@
-//! Simulates callers, a queue and a node over a calendar, with runs that fail or overrun, restarts, and run
-//! records that expire.
+//! Simulates callers, a queue and a node over a calendar, with runs that fail or overrun, restarts,
+//! and run records that expire.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
@@ -17,8 +17,16 @@ const MONDAY: Duration = Duration::from_secs(1_803_859_200);
 fn a_takeover_does_not_cost_the_next_period_its_run() {
     for percent in 1..100 {
         let mut calls = planned(DAY, 5, 2);
-        calls[0] = Call { takes: DAY * percent / 100, succeeds: false, ..calls[0] };
-        assert_eq!(Job::every(DAY).play(&calls).days(), [0, 1, 2, 3, 4], "after {percent} %");
+        calls[0] = Call {
+            takes: DAY * percent / 100,
+            succeeds: false,
+            ..calls[0]
+        };
+        assert_eq!(
+            Job::every(DAY).play(&calls).days(),
+            [0, 1, 2, 3, 4],
+            "after {percent} %"
+        );
     }
 }
 
@@ -30,14 +38,22 @@ fn an_overrun_does_not_cost_the_next_period_its_run_nor_is_it_repeated() {
             let mut calls = planned(DAY, 5, 2);
             calls[0].takes = DAY * percent / 100;
             calls[2..].iter_mut().for_each(|call| call.at -= early);
-            assert_eq!(Job::every(DAY).play(&calls).days(), [0, 1, 2, 3, 4], "{percent} %, {early:?} early");
+            assert_eq!(
+                Job::every(DAY).play(&calls).days(),
+                [0, 1, 2, 3, 4],
+                "{percent} %, {early:?} early"
+            );
         }
     }
 }
 
 #[test]
 fn callers_do_not_pile_up_while_a_job_fails() {
-    let fails = |call| Call { takes: 16 * HOUR, succeeds: false, ..call };
+    let fails = |call| Call {
+        takes: 16 * HOUR,
+        succeeds: false,
+        ..call
+    };
     let calls: Vec<Call> = planned(DAY, 30, 3).into_iter().map(fails).collect();
     assert!(Job::every(DAY).play(&calls).most_waiters <= 3);
 }
@@ -72,7 +88,11 @@ fn a_second_run_after_a_loss_of_data_is_known_to_be_a_guess() {
             let mut job = Job::every(DAY).play(&[Call::at(first)]);
             (job.started, job.marks) = (first + MINUTE, BTreeMap::new());
             let job = job.play(&[Call::at(first + HOUR * later)]);
-            assert_eq!(job.runs.len(), 1 + job.guesses, "at {hour}:00, and {later} h later");
+            assert_eq!(
+                job.runs.len(),
+                1 + job.guesses,
+                "at {hour}:00, and {later} h later"
+            );
             guesses += job.guesses;
         }
     }
@@ -88,7 +108,9 @@ fn every_mark_is_read_for_as_long_as_it_lasts() {
             // The clock may also be set back.
             for now in [written - HOUR, written, written + period.mark_expiry(took)] {
                 assert!(
-                    period.numbers_of_marks(micros(now)).any(|read| read == number),
+                    period
+                        .numbers_of_marks(micros(now))
+                        .any(|read| read == number),
                     "{written:?} {took:?}"
                 );
             }
@@ -99,36 +121,71 @@ fn every_mark_is_read_for_as_long_as_it_lasts() {
 #[test]
 fn no_common_schedule_depends_on_the_milliseconds_of_cron() {
     let minutes = [
-        1, 2, 3, 4, 5, 6, 10, 12, 15, 20, 30, 45, 60, 90, 120, 180, 240, 360, 480, 720, 1440, 2880, 4320,
-        10_080,
+        1, 2, 3, 4, 5, 6, 10, 12, 15, 20, 30, 45, 60, 90, 120, 180, 240, 360, 480, 720, 1440, 2880,
+        4320, 10_080,
     ];
     let mut schedules: Vec<(Duration, Vec<Duration>)> = Vec::new();
     for every in minutes {
-        for gap in minutes.into_iter().filter(|gap| *gap <= every && every / gap <= 60) {
-            schedules.push((MINUTE * every, (0..4 * every / gap).map(|call| MINUTE * gap * call).collect()));
+        for gap in minutes
+            .into_iter()
+            .filter(|gap| *gap <= every && every / gap <= 60)
+        {
+            schedules.push((
+                MINUTE * every,
+                (0..4 * every / gap)
+                    .map(|call| MINUTE * gap * call)
+                    .collect(),
+            ));
         }
     }
-    schedules.push((12 * HOUR, (0..9).flat_map(|day| [9, 17].map(|hour| DAY * day + HOUR * hour)).collect()));
-    schedules.push((7 * DAY, (0..9).flat_map(|week| [0, 3, 5].map(|day| DAY * (7 * week + day))).collect()));
+    schedules.push((
+        12 * HOUR,
+        (0..9)
+            .flat_map(|day| [9, 17].map(|hour| DAY * day + HOUR * hour))
+            .collect(),
+    ));
+    schedules.push((
+        7 * DAY,
+        (0..9)
+            .flat_map(|week| [0, 3, 5].map(|day| DAY * (7 * week + day)))
+            .collect(),
+    ));
     for (every, times) in schedules {
         // Each call is on time or a second late, by the bits of `late`.
         let runs = |late: u64| {
             let call = |(nth, time): (usize, &Duration)| {
                 Call::at(MONDAY + *time + Duration::from_secs((late >> (nth % 64)) & 1))
             };
-            let runs = Job::every(every).play(&times.iter().enumerate().map(call).collect::<Vec<_>>()).runs;
-            runs.iter().map(|run| run.as_secs() / 60).collect::<Vec<_>>()
+            let runs = Job::every(every)
+                .play(&times.iter().enumerate().map(call).collect::<Vec<_>>())
+                .runs;
+            runs.iter()
+                .map(|run| run.as_secs() / 60)
+                .collect::<Vec<_>>()
         };
-        for late in [0x5555_5555_5555_5555, 0xaaaa_aaaa_aaaa_aaaa, 0x9e37_79b9_7f4a_7c15] {
-            assert_eq!(runs(late), runs(0), "every {every:?}, called at {:?}", &times[..3]);
+        for late in [
+            0x5555_5555_5555_5555,
+            0xaaaa_aaaa_aaaa_aaaa,
+            0x9e37_79b9_7f4a_7c15,
+        ] {
+            assert_eq!(
+                runs(late),
+                runs(0),
+                "every {every:?}, called at {:?}",
+                &times[..3]
+            );
         }
     }
 }
 
 /// The calls of several `machines`, a second apart, from Monday at 06:00 on.
 fn planned(every: Duration, periods: u32, machines: u64) -> Vec<Call> {
-    let call = |period, machine| Call::at(MONDAY + 6 * HOUR + every * period + Duration::from_secs(machine));
-    (0..periods).flat_map(|period| (0..machines).map(move |machine| call(period, machine))).collect()
+    let call = |period, machine| {
+        Call::at(MONDAY + 6 * HOUR + every * period + Duration::from_secs(machine))
+    };
+    (0..periods)
+        .flat_map(|period| (0..machines).map(move |machine| call(period, machine)))
+        .collect()
 }
 
 fn micros(time: Duration) -> u64 {
@@ -145,7 +202,11 @@ struct Call {
 
 impl Call {
     const fn at(at: Duration) -> Self {
-        Self { at, takes: Duration::from_millis(100), succeeds: true }
+        Self {
+            at,
+            takes: Duration::from_millis(100),
+            succeeds: true,
+        }
     }
 }
 
@@ -194,13 +255,20 @@ impl Job {
 
     /// The days that have had a run, from Monday on.
     fn days(&self) -> Vec<u64> {
-        self.runs.iter().map(|run| (*run - MONDAY).as_secs() / DAY.as_secs()).collect()
+        self.runs
+            .iter()
+            .map(|run| (*run - MONDAY).as_secs() / DAY.as_secs())
+            .collect()
     }
 
     fn come(&mut self, call: Call) {
         let (now, is_called) = (call.at, call.at < self.called_until);
         let (vote, ago) = self.vote(now, call, is_called);
-        let age = if vote == JobVote::Ran { ago } else { self.holder.map(|(holder, _)| now - holder.at) };
+        let age = if vote == JobVote::Ran {
+            ago
+        } else {
+            self.holder.map(|(holder, _)| now - holder.at)
+        };
         if age.is_some_and(|age| age >= self.period.third()) {
             self.called_until = now + self.period.silence();
         }
@@ -216,7 +284,10 @@ impl Job {
                 let (period, ago) = (self.period, now - call.at);
                 let read: Vec<u64> = period.numbers_of_marks(micros(now)).collect();
                 self.marks.retain(|number, _| !read.contains(number));
-                self.marks.insert(period.number_of_new_mark(micros(now), ago), now + period.mark_expiry(ago));
+                self.marks.insert(
+                    period.number_of_new_mark(micros(now), ago),
+                    now + period.mark_expiry(ago),
+                );
                 self.runs.push(call.at);
             }
             self.hand_over(now);
@@ -224,11 +295,17 @@ impl Job {
     }
 
     fn hand_over(&mut self, now: Duration) {
-        self.waiters.retain(|(call, _)| now < call.at + self.period.length());
+        self.waiters
+            .retain(|(call, _)| now < call.at + self.period.length());
         while self.holder.is_none() {
-            let Some((call, is_called)) = self.waiters.pop_front() else { break };
+            let Some((call, is_called)) = self.waiters.pop_front() else {
+                break;
+            };
             let (vote, _) = self.vote(now, call, is_called);
-            let is_guess = vote == JobVote::Unknown { wait: Duration::ZERO };
+            let is_guess = vote
+                == JobVote::Unknown {
+                    wait: Duration::ZERO,
+                };
             self.guesses += usize::from(is_guess);
             self.holder = (vote == JobVote::Due || is_guess).then_some((call, now + call.takes));
         }
@@ -238,10 +315,18 @@ impl Job {
     /// The node's vote, and the age of its latest run record.
     fn vote(&self, now: Duration, call: Call, is_called: bool) -> (JobVote, Option<Duration>) {
         let read = |number| {
-            Some(self.period.read_mark(number, self.marks.get(&number)?.checked_sub(now)?, micros(now)))
+            Some(self.period.read_mark(
+                number,
+                self.marks.get(&number)?.checked_sub(now)?,
+                micros(now),
+            ))
         };
-        let (ago, needs_whole_period) =
-            self.period.numbers_of_marks(micros(now)).filter_map(read).min().unzip();
+        let (ago, needs_whole_period) = self
+            .period
+            .numbers_of_marks(micros(now))
+            .filter_map(read)
+            .min()
+            .unzip();
         let known = KnownRun {
             ago,
             is_called: is_called || needs_whole_period == Some(true),

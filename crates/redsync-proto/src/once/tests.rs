@@ -18,7 +18,11 @@ fn runs(mut calls: Vec<u64>) -> Vec<u64> {
     for now in calls {
         let since = |then: u64| Duration::from_secs(now - then);
         let is_called = last_call.is_some_and(|call| since(call) < daily().silence());
-        match runs.last().map(|last| since(*last)).filter(|ago| !daily().wait(*ago, is_called).is_zero()) {
+        match runs
+            .last()
+            .map(|last| since(*last))
+            .filter(|ago| !daily().wait(*ago, is_called).is_zero())
+        {
             None => runs.push(now),
             Some(ago) if ago >= daily().third() => last_call = Some(now),
             Some(_) => {}
@@ -27,12 +31,15 @@ fn runs(mut calls: Vec<u64>) -> Vec<u64> {
     runs
 }
 
-/// The calls of two machines, three minutes apart, at `start` on each day. From the middle on, they come
-/// `shift` seconds later.
+/// The calls of two machines, three minutes apart, at `start` on each day. From the middle on, they
+/// come `shift` seconds later.
 fn planned(start: u64, shift: i64) -> Vec<u64> {
-    let on =
-        |day: u64| (DAY + day * DAY + start).saturating_add_signed(if day < DAYS / 2 { 0 } else { shift });
-    (0..DAYS).flat_map(|day| [on(day), on(day) + 3 * MINUTE]).collect()
+    let on = |day: u64| {
+        (DAY + day * DAY + start).saturating_add_signed(if day < DAYS / 2 { 0 } else { shift })
+    };
+    (0..DAYS)
+        .flat_map(|day| [on(day), on(day) + 3 * MINUTE])
+        .collect()
 }
 
 /// Random numbers below `most`.
@@ -60,7 +67,9 @@ fn a_daily_job_runs_every_day_when_clocks_change() {
 fn a_daily_job_runs_every_day_after_random_delays() {
     for seed in 1..200 {
         let mut delay = random(seed, DAY / 3);
-        let calls = (0..DAYS).flat_map(|day| [(); 5].map(|()| day * DAY + 3 * HOUR + delay())).collect();
+        let calls = (0..DAYS)
+            .flat_map(|day| [(); 5].map(|()| day * DAY + 3 * HOUR + delay()))
+            .collect();
         assert_eq!(runs(calls).len() as u64, DAYS, "seed {seed}");
     }
 }
@@ -68,7 +77,10 @@ fn a_daily_job_runs_every_day_after_random_delays() {
 #[test]
 fn callers_that_ask_all_the_time_do_not_run_a_job_early() {
     for every in [1, 60, 180, 240, 360] {
-        let calls = (0..DAYS * 24 * 60).step_by(every).map(|minute| minute * MINUTE).collect();
+        let calls = (0..DAYS * 24 * 60)
+            .step_by(every)
+            .map(|minute| minute * MINUTE)
+            .collect();
         assert_eq!(runs(calls).len() as u64, DAYS, "each {every} minutes");
     }
 }
@@ -77,7 +89,10 @@ fn callers_that_ask_all_the_time_do_not_run_a_job_early() {
 fn callers_that_ask_all_the_time_cost_no_day_if_they_start_seconds_late() {
     let mut late = random(7, 5);
     for every in [1, 15, 60, 180, 360] {
-        let calls = (0..DAYS * 24 * 60).step_by(every).map(|minute| minute * MINUTE + late()).collect();
+        let calls = (0..DAYS * 24 * 60)
+            .step_by(every)
+            .map(|minute| minute * MINUTE + late())
+            .collect();
         assert_eq!(runs(calls).len() as u64, DAYS, "each {every} minutes");
     }
 }
@@ -85,19 +100,28 @@ fn callers_that_ask_all_the_time_cost_no_day_if_they_start_seconds_late() {
 #[test]
 fn a_start_by_hand_costs_no_day() {
     for hours in 1..24 {
-        let by_hand = (5..DAYS).step_by(10).map(|day| DAY + day * DAY + 3 * HOUR + hours * HOUR);
+        let by_hand = (5..DAYS)
+            .step_by(10)
+            .map(|day| DAY + day * DAY + 3 * HOUR + hours * HOUR);
         let runs = runs(planned(3 * HOUR, 0).into_iter().chain(by_hand).collect());
         assert_eq!(runs.len() as u64, DAYS, "{hours} hours later");
         let longest = runs.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
         // In the last third of a day, a manual start replaces the next planned one.
-        assert!(longest <= DAY + if hours <= 16 { 0 } else { 8 * HOUR }, "{hours} hours later: {longest} s");
+        assert!(
+            longest <= DAY + if hours <= 16 { 0 } else { 8 * HOUR },
+            "{hours} hours later: {longest} s"
+        );
     }
 }
 
 #[test]
 fn one_stray_call_costs_no_run_when_clocks_go_forward() {
     for stray in (0..23 * HOUR).step_by(60) {
-        assert_eq!(runs(alloc::vec![0, stray, 23 * HOUR]).len(), 2, "{stray} s later");
+        assert_eq!(
+            runs(alloc::vec![0, stray, 23 * HOUR]).len(),
+            2,
+            "{stray} s later"
+        );
     }
 }
 
@@ -113,8 +137,13 @@ fn known(ago: Option<u64>, uptime: u64) -> KnownRun {
 
 #[test]
 fn a_caller_that_waited_gets_no_turn_for_a_job_that_was_not_due_when_it_came() {
-    let vote =
-        |waited: u64| daily().vote(known(Some(25 * HOUR), 9 * DAY), Duration::from_secs(waited), false);
+    let vote = |waited: u64| {
+        daily().vote(
+            known(Some(25 * HOUR), 9 * DAY),
+            Duration::from_secs(waited),
+            false,
+        )
+    };
     assert_eq!(vote(0), JobVote::Due);
     assert_eq!(vote(8 * HOUR), JobVote::Due);
     assert_eq!(vote(9 * HOUR), JobVote::Ran);
@@ -125,14 +154,18 @@ fn a_node_without_a_mark_knows_only_what_it_can_remember() {
     let vote = |known, at_most_once| daily().vote(known, Duration::ZERO, at_most_once);
     assert_eq!(
         vote(known(None, 15 * HOUR + 30), false),
-        JobVote::Unknown { wait: Duration::from_secs(HOUR) }
+        JobVote::Unknown {
+            wait: Duration::from_secs(HOUR)
+        }
     );
     assert_eq!(vote(known(None, 16 * HOUR + 30), false), JobVote::Due);
     // A run record from before the restart shows that the node has kept its data.
     assert_eq!(vote(known(Some(25 * HOUR), HOUR), false), JobVote::Due);
     assert_eq!(
         vote(known(Some(25 * HOUR), HOUR), true),
-        JobVote::Unknown { wait: Duration::from_secs(15 * HOUR + 30) }
+        JobVote::Unknown {
+            wait: Duration::from_secs(15 * HOUR + 30)
+        }
     );
     assert_eq!(vote(known(Some(HOUR), 2 * HOUR), true), JobVote::Ran);
     assert_eq!(
@@ -145,15 +178,27 @@ fn a_node_without_a_mark_knows_only_what_it_can_remember() {
 #[test]
 fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job_is_due() {
     let vote = |uptime: u64, at_most_once| {
-        let known = KnownRun { present: Duration::from_secs(5 * HOUR), ..known(None, uptime) };
+        let known = KnownRun {
+            present: Duration::from_secs(5 * HOUR),
+            ..known(None, uptime)
+        };
         daily().vote(known, Duration::ZERO, at_most_once)
     };
-    let unknown =
-        |hours: u64| JobVote::Unknown { wait: Duration::from_secs(hours * HOUR + hours.min(1) * 30) };
-    assert_eq!([vote(5 * HOUR, false), vote(5 * HOUR, true)], [unknown(0), unknown(11)]);
-    assert_eq!(vote(4 * HOUR, false), unknown(12), "it may have run in this period");
+    let unknown = |hours: u64| JobVote::Unknown {
+        wait: Duration::from_secs(hours * HOUR + hours.min(1) * 30),
+    };
+    assert_eq!(
+        [vote(5 * HOUR, false), vote(5 * HOUR, true)],
+        [unknown(0), unknown(11)]
+    );
+    assert_eq!(
+        vote(4 * HOUR, false),
+        unknown(12),
+        "it may have run in this period"
+    );
 
-    let is_presumed_due = |votes: &[JobVote]| JobVote::is_presumed_due(votes, Quorum::of(3).unwrap());
+    let is_presumed_due =
+        |votes: &[JobVote]| JobVote::is_presumed_due(votes, Quorum::of(3).unwrap());
     assert!(is_presumed_due(&[unknown(0), unknown(0), unknown(11)]));
     assert!(is_presumed_due(&[unknown(0), JobVote::Due]));
     assert!(!is_presumed_due(&[unknown(0), unknown(0), JobVote::Ran]));
@@ -163,9 +208,17 @@ fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job
 #[test]
 fn one_mark_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
     let decide = |votes: &[JobVote]| JobVote::decide(votes, Quorum::of(3).unwrap());
-    let unknown = JobVote::Unknown { wait: Duration::ZERO };
-    assert_eq!(decide(&[JobVote::Due, JobVote::Due, JobVote::Ran]), Some(JobVote::Ran));
-    assert_eq!(decide(&[JobVote::Due, unknown, JobVote::Due]), Some(JobVote::Due));
+    let unknown = JobVote::Unknown {
+        wait: Duration::ZERO,
+    };
+    assert_eq!(
+        decide(&[JobVote::Due, JobVote::Due, JobVote::Ran]),
+        Some(JobVote::Ran)
+    );
+    assert_eq!(
+        decide(&[JobVote::Due, unknown, JobVote::Due]),
+        Some(JobVote::Due)
+    );
     assert_eq!(decide(&[JobVote::Due, unknown, unknown]), None);
 }
 
@@ -174,9 +227,17 @@ fn the_time_left_of_a_mark_tells_when_its_run_began() {
     let hours = |hours: u64| Duration::from_secs(hours * HOUR);
     for (ago, later) in [(0, 0), (0, 23), (3, 1), (30, 0), (48, 23)] {
         let left = daily().mark_expiry(hours(ago)) - hours(later);
-        assert_eq!(daily().began(left), Some(hours(ago + later)), "{ago} h, read {later} h later");
+        assert_eq!(
+            daily().began(left),
+            Some(hours(ago + later)),
+            "{ago} h, read {later} h later"
+        );
     }
-    assert_eq!(daily().began(hours(48)), None, "no version writes a longer one");
+    assert_eq!(
+        daily().began(hours(48)),
+        None,
+        "no version writes a longer one"
+    );
 }
 
 #[test]
@@ -186,15 +247,29 @@ fn marks_are_named_after_the_job_and_a_time_that_no_job_starts_at() {
     let number = quarter.number_at(noon);
     assert_eq!(quarter.time_of(number), Duration::from_micros(noon));
     assert_eq!(quarter.number_at(noon - MINUTE * 1_000_000), number);
-    assert_eq!(quarter.number_at(noon + 14 * MINUTE * 1_000_000), number + 1);
-    assert_eq!(quarter.since_its_start(noon), Duration::from_micros(900_000_000 / 11));
+    assert_eq!(
+        quarter.number_at(noon + 14 * MINUTE * 1_000_000),
+        number + 1
+    );
+    assert_eq!(
+        quarter.since_its_start(noon),
+        Duration::from_micros(900_000_000 / 11)
+    );
     let name = LockName::new("report").unwrap();
-    assert_eq!(quarter.mark_of(&name, 2).unwrap().as_str(), "report:done:900:1800");
+    assert_eq!(
+        quarter.mark_of(&name, 2).unwrap().as_str(),
+        "report:done:900:1800"
+    );
 }
 
 #[test]
 fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
-    let refusal = |name: &str| daily().mark_of(&LockName::new(name).unwrap(), 2).unwrap_err().to_string();
+    let refusal = |name: &str| {
+        daily()
+            .mark_of(&LockName::new(name).unwrap(), 2)
+            .unwrap_err()
+            .to_string()
+    };
     assert_eq!(
         refusal(&"n".repeat(1011)),
         "invalid name: it has 1011 bytes; the most for a job with this period is 1006"
@@ -205,25 +280,52 @@ fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
 #[test]
 fn the_name_of_a_mark_tells_its_job() {
     let job = LockName::new("a:done:b").unwrap();
-    assert_eq!(Period::job_of(&daily().mark_of(&job, 7).unwrap()), Some(("a:done:b", daily(), true)));
-    assert_eq!(Period::job_of(&daily().call_of(&job).unwrap()), Some(("a:done:b", daily(), false)));
-    for other in ["a", "a:done:60", "a:done:0:0", "a:done:60:61", "a:done::", "a:done:60:60:60"] {
-        assert_eq!(Period::job_of(&LockName::new(other).unwrap()), None, "{other}");
+    assert_eq!(
+        Period::job_of(&daily().mark_of(&job, 7).unwrap()),
+        Some(("a:done:b", daily(), true))
+    );
+    assert_eq!(
+        Period::job_of(&daily().call_of(&job).unwrap()),
+        Some(("a:done:b", daily(), false))
+    );
+    for other in [
+        "a",
+        "a:done:60",
+        "a:done:0:0",
+        "a:done:60:61",
+        "a:done::",
+        "a:done:60:60:60",
+    ] {
+        assert_eq!(
+            Period::job_of(&LockName::new(other).unwrap()),
+            None,
+            "{other}"
+        );
     }
 }
 
 #[test]
 fn a_refusal_lasts_until_a_majority_can_tell() {
     let wait = |votes: &[JobVote]| JobVote::wait_for_majority(votes, Quorum::of(3).unwrap());
-    let unknown = |seconds| JobVote::Unknown { wait: Duration::from_secs(seconds) };
-    assert_eq!(wait(&[unknown(9), JobVote::Due, unknown(5)]), Some(Duration::from_secs(5)));
-    assert_eq!((wait(&[unknown(9)]), wait(&[unknown(9), JobVote::Ran])), (None, None));
+    let unknown = |seconds| JobVote::Unknown {
+        wait: Duration::from_secs(seconds),
+    };
+    assert_eq!(
+        wait(&[unknown(9), JobVote::Due, unknown(5)]),
+        Some(Duration::from_secs(5))
+    );
+    assert_eq!(
+        (wait(&[unknown(9)]), wait(&[unknown(9), JobVote::Ran])),
+        (None, None)
+    );
 }
 
 #[test]
 fn a_period_is_in_whole_seconds() {
     assert_eq!(
-        Period::new(Duration::from_millis(1500)).unwrap_err().to_string(),
+        Period::new(Duration::from_millis(1500))
+            .unwrap_err()
+            .to_string(),
         "invalid period: 1.5s is not in whole seconds from 1 s to 1,000 days"
     );
     assert!(Period::new(Duration::ZERO).is_err() && Period::new(Duration::MAX).is_err());

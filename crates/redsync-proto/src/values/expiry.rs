@@ -9,9 +9,9 @@ use crate::InvalidOption;
 
 /// The TTL that a client requests for a lease: whole milliseconds, from 1 ms to 2⁵³ ms.
 ///
-/// Redis counts expiry in milliseconds, and its scripts hold numbers exactly up to 2⁵³; both ends of the
-/// range come from there. A fraction of a millisecond is cut off, so that the holder never believes in more
-/// than the server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
+/// Redis counts expiry in milliseconds, and its scripts hold numbers exactly up to 2⁵³; both ends
+/// of the range come from there. A fraction of a millisecond is cut off, so that the holder never
+/// believes in more than the server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Expiry {
     millis: u64,
@@ -25,15 +25,20 @@ impl Expiry {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is shorter than 1 ms (a server would delete the key at once) or longer than
-    /// [`Expiry::MAX`].
+    /// [`InvalidOption`] when it is shorter than 1 ms (a server would delete the key at once) or
+    /// longer than [`Expiry::MAX`].
     pub fn new(duration: Duration) -> Result<Self, InvalidOption> {
         let refuse = |reason: String| Err(InvalidOption::new("expiry", reason));
         match u64::try_from(duration.as_millis()) {
             Ok(0) if duration.is_zero() => refuse("it is zero; the least is 1ms".into()),
-            Ok(0) => refuse(format!("{duration:?} is less than the 1ms that servers count in")),
+            Ok(0) => refuse(format!(
+                "{duration:?} is less than the 1ms that servers count in"
+            )),
             Ok(millis) if millis <= Self::MAX.millis => Ok(Self { millis }),
-            _ => refuse(format!("{} s is more than the longest expiry, 2^53 ms", duration.as_secs())),
+            _ => refuse(format!(
+                "{} s is more than the longest expiry, 2^53 ms",
+                duration.as_secs()
+            )),
         }
     }
 
@@ -69,7 +74,10 @@ mod tests {
     #[test]
     fn nonsense_is_refused_with_a_reason() {
         let message = |duration| Expiry::new(duration).unwrap_err().to_string();
-        assert_eq!(message(Duration::ZERO), "invalid expiry: it is zero; the least is 1ms");
+        assert_eq!(
+            message(Duration::ZERO),
+            "invalid expiry: it is zero; the least is 1ms"
+        );
         assert!(message(Duration::from_micros(999)).contains("999µs is less than the 1ms"));
         assert!(message(Duration::from_millis((1 << 53) + 1)).contains("longest expiry"));
         assert!(message(Duration::MAX).contains("longest expiry"));
@@ -77,7 +85,15 @@ mod tests {
 
     #[test]
     fn fractions_of_a_millisecond_are_cut_off() {
-        assert_eq!(Expiry::new(Duration::from_micros(2999)).unwrap().as_millis(), 2);
-        assert_eq!(Expiry::new(Duration::from_millis(1 << 53)).unwrap(), Expiry::MAX);
+        assert_eq!(
+            Expiry::new(Duration::from_micros(2999))
+                .unwrap()
+                .as_millis(),
+            2
+        );
+        assert_eq!(
+            Expiry::new(Duration::from_millis(1 << 53)).unwrap(),
+            Expiry::MAX
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Fencing tokens: how nodes count, and which number a holder gets.
 //!
-//! Each node keeps one counter for each lock. Only a grant or the holder raises it. A holder's fence is the
-//! number that a majority of the counters had while it held the lease there. Any two majorities share a node.
-//! On that node, the later holder's grant raised the counter, so its fence is larger.
+//! Each node keeps one counter for each lock. Only a grant or the holder raises it. A holder's
+//! fence is the number that a majority of the counters had while it held the lease there. Any two
+//! majorities share a node. On that node, the later holder's grant raised the counter, so its fence
+//! is larger.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -13,13 +14,14 @@ use core::time::Duration;
 
 use crate::{InvalidOption, Quorum, Ticket};
 
-/// A fencing token: a number that grows with every holder of a lock. A resource remembers the largest fence
-/// that it has seen, and rejects late writes of a former holder.
+/// A fencing token: a number that grows with every holder of a lock. A resource remembers the
+/// largest fence that it has seen, and rejects late writes of a former holder.
 ///
-/// As long as no node loses data, no two holders of one lock have the same fence. A client that asks for the
-/// lock after another had it gets a larger one. Fences of different locks are unrelated. A fence is about as
-/// large as the time in microseconds since 1970, but do not read it as a time. It is from 1 to 2⁵³ − 1, so
-/// that a double can hold it. [Kleppmann, "How to do distributed locking", 2016; Lamport's clocks, 1978.]
+/// As long as no node loses data, no two holders of one lock have the same fence. A client that
+/// asks for the lock after another had it gets a larger one. Fences of different locks are
+/// unrelated. A fence is about as large as the time in microseconds since 1970, but do not read it
+/// as a time. It is from 1 to 2⁵³ − 1, so that a double can hold it. [Kleppmann, "How to do
+/// distributed locking", 2016; Lamport's clocks, 1978.]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(u64);
 
@@ -36,8 +38,8 @@ impl Fence {
         self.0
     }
 
-    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no fence is
-    /// above 2⁵³ − 1.
+    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no
+    /// fence is above 2⁵³ − 1.
     pub const fn as_i64(self) -> i64 {
         self.0.cast_signed()
     }
@@ -50,7 +52,10 @@ impl Fence {
     pub fn new(number: u64) -> Result<Self, InvalidOption> {
         match number {
             1..=0x1f_ffff_ffff_ffff => Ok(Self(number)),
-            _ => Err(InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"))),
+            _ => Err(InvalidOption::new(
+                "fence",
+                format!("{number} is not between 1 and 2^53 - 1"),
+            )),
         }
     }
 }
@@ -60,13 +65,14 @@ impl Fence {
     /// How far a proposal may take a node's counter ahead of the node's clock.
     const LEEWAY: Duration = Duration::from_secs(1);
 
-    /// Returns a node's counter after it grants a lease. `counter` is its value before, if there was one, and
-    /// `proposal` is the client's proposal. The node's clock shows `micros` microseconds since 1970. `None`
-    /// if the counter has reached [`Fence::MAX`].
+    /// Returns a node's counter after it grants a lease. `counter` is its value before, if there
+    /// was one, and `proposal` is the client's proposal. The node's clock shows `micros`
+    /// microseconds since 1970. `None` if the counter has reached [`Fence::MAX`].
     ///
-    /// A client proposes its current time. That keeps the counters of several nodes equal, and restarts a
-    /// lost counter above its old value. To limit the effect of a wrong client clock, a proposal counts for
-    /// at most a second ahead of the node's clock, and a new counter starts at most a second behind it.
+    /// A client proposes its current time. That keeps the counters of several nodes equal, and
+    /// restarts a lost counter above its old value. To limit the effect of a wrong client clock, a
+    /// proposal counts for at most a second ahead of the node's clock, and a new counter starts at
+    /// most a second behind it.
     ///
     /// SAFETY RULE (protocol §9): the counter grows with each grant, whatever the client proposes.
     pub fn count(counter: Option<Self>, proposal: Self, micros: u64) -> Option<Self> {
@@ -75,7 +81,9 @@ impl Fence {
         let proposed = proposal.0.min(most);
         let counted = match counter {
             Some(counter) => proposed.max(counter.0 + 1),
-            None => proposed.max(micros.saturating_sub(leeway)).clamp(Self::MIN.0, Self::MAX.0),
+            None => proposed
+                .max(micros.saturating_sub(leeway))
+                .clamp(Self::MIN.0, Self::MAX.0),
         };
         (counted <= Self::MAX.0).then_some(Self(counted))
     }
@@ -119,8 +127,11 @@ impl TryFrom<i64> for Fence {
     type Error = InvalidOption;
 
     fn try_from(number: i64) -> Result<Self, InvalidOption> {
-        let refused = || InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"));
-        u64::try_from(number).map_err(|_| refused()).and_then(Self::new)
+        let refused =
+            || InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"));
+        u64::try_from(number)
+            .map_err(|_| refused())
+            .and_then(Self::new)
     }
 }
 
@@ -136,9 +147,13 @@ impl FromStr for Fence {
     /// The number in decimal digits, as [`Display`](fmt::Display) writes it.
     fn from_str(text: &str) -> Result<Self, InvalidOption> {
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().map_err(|_: ParseIntError| ()).ok().filter(|_| is_plain);
-        let number =
-            number.ok_or_else(|| InvalidOption::new("fence", format!("{text:?} is not a number")))?;
+        let number = text
+            .parse()
+            .map_err(|_: ParseIntError| ())
+            .ok()
+            .filter(|_| is_plain);
+        let number = number
+            .ok_or_else(|| InvalidOption::new("fence", format!("{text:?} is not a number")))?;
         Self::new(number)
     }
 }
@@ -160,8 +175,8 @@ impl<'de> serde::Deserialize<'de> for Fence {
 /// The part of a request that asks for a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The node raises its counter to at least this number. A grant limits it to a second ahead of the node's
-    /// clock; an extension does not.
+    /// The node raises its counter to at least this number. A grant limits it to a second ahead of
+    /// the node's clock; an extension does not.
     pub fence: Fence,
     /// How long the node keeps the counter after the last request for a fence.
     pub retention: Duration,
@@ -189,14 +204,21 @@ pub enum Fenced {
 }
 
 impl Fenced {
-    /// Derives the fence from `counters`, which has the counter of each node with a valid, trusted lease.
-    /// `silent` is how many nodes with low counters did not reply when the holder tried to raise them.
+    /// Derives the fence from `counters`, which has the counter of each node with a valid, trusted
+    /// lease. `silent` is how many nodes with low counters did not reply when the holder tried to
+    /// raise them.
     ///
-    /// SAFETY RULE (protocol §9): a majority has exactly this number. The holder first raises a majority to
-    /// it if fewer have it, because the shared node then orders the fences of any two holders.
-    pub fn by(quorum: Quorum, counters: &(impl Iterator<Item = Fence> + Clone), silent: usize) -> Self {
+    /// SAFETY RULE (protocol §9): a majority has exactly this number. The holder first raises a
+    /// majority to it if fewer have it, because the shared node then orders the fences of any two
+    /// holders.
+    pub fn by(
+        quorum: Quorum,
+        counters: &(impl Iterator<Item = Fence> + Clone),
+        silent: usize,
+    ) -> Self {
         let majority = quorum.majority();
-        let is_agreed = |fence: &Fence| counters.clone().filter(|other| other == fence).count() >= majority;
+        let is_agreed =
+            |fence: &Fence| counters.clone().filter(|other| other == fence).count() >= majority;
         if let Some(fence) = counters.clone().find(is_agreed) {
             return Self::Agreed(fence);
         }
@@ -204,8 +226,8 @@ impl Fenced {
         if counters.len() < majority {
             return Self::Uncounted;
         }
-        // Choose the lowest number that a majority can reach, so that one counter that is far ahead does not
-        // pull the others up.
+        // Choose the lowest number that a majority can reach, so that one counter that is far ahead
+        // does not pull the others up.
         counters.sort_unstable();
         Self::Diverged(counters[(majority - 1 + silent).min(counters.len() - 1)])
     }
@@ -239,7 +261,10 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_takes_a_counter_no_further_than_a_second_from_the_nodes() {
-        assert_eq!(count(Some(7), NOW + 365 * 86_400 * SECOND), Some(NOW + SECOND));
+        assert_eq!(
+            count(Some(7), NOW + 365 * 86_400 * SECOND),
+            Some(NOW + SECOND)
+        );
         assert_eq!(count(None, NOW + 365 * 86_400 * SECOND), Some(NOW + SECOND));
         assert_eq!(count(None, 1), Some(NOW - SECOND));
         assert_eq!(count(Some(7), 1), Some(8));
@@ -256,7 +281,11 @@ mod tests {
         assert_eq!(by(&[5, 5], 3), Fenced::Agreed(Fence(5)));
         assert_eq!(by(&[5, 6], 3), Fenced::Diverged(Fence(6)));
         assert_eq!(by(&[5, 6, 5], 3), Fenced::Agreed(Fence(5)));
-        assert_eq!(by(&[900, 5, 6], 3), Fenced::Diverged(Fence(6)), "a majority can do without the first");
+        assert_eq!(
+            by(&[900, 5, 6], 3),
+            Fenced::Diverged(Fence(6)),
+            "a majority can do without the first"
+        );
         assert_eq!(by(&[6, 6, 5, 5], 5), Fenced::Diverged(Fence(6)));
         assert_eq!(by(&[9], 1), Fenced::Agreed(Fence(9)));
         assert_eq!(by(&[], 1), Fenced::Uncounted);
@@ -267,19 +296,28 @@ mod tests {
     fn a_silent_node_is_replaced_by_the_next_that_is_ahead() {
         let counters = [5, 6, 7, 900].map(|number| Fence::new(number).unwrap());
         let by = |silent| Fenced::by(Quorum::of(5).unwrap(), &counters.iter().copied(), silent);
-        assert_eq!([by(0), by(1), by(2)], [7, 900, 900].map(|number| Fenced::Diverged(Fence(number))));
+        assert_eq!(
+            [by(0), by(1), by(2)],
+            [7, 900, 900].map(|number| Fenced::Diverged(Fence(number)))
+        );
     }
 
     #[test]
     fn what_is_no_fence_is_refused() {
         let message = |text: &str| text.parse::<Fence>().unwrap_err().to_string();
-        assert_eq!(message("0"), "invalid fence: 0 is not between 1 and 2^53 - 1");
+        assert_eq!(
+            message("0"),
+            "invalid fence: 0 is not between 1 and 2^53 - 1"
+        );
         assert_eq!(
             message("9007199254740992"),
             "invalid fence: 9007199254740992 is not between 1 and 2^53 - 1"
         );
         for text in ["", "+5", "-5", "5.0", "99999999999999999999"] {
-            assert_eq!(message(text), format!("invalid fence: {text:?} is not a number"));
+            assert_eq!(
+                message(text),
+                format!("invalid fence: {text:?} is not a number")
+            );
         }
         assert_eq!("42".parse::<Fence>().unwrap().to_string(), "42");
     }
@@ -289,11 +327,17 @@ mod tests {
         for fence in [Fence::MIN, Fence(NOW), Fence::MAX] {
             let number = i64::from(fence);
             assert_eq!(u64::try_from(number), Ok(fence.as_u64()));
-            assert_eq!((Fence::try_from(number).unwrap(), fence.as_i64()), (fence, number));
+            assert_eq!(
+                (Fence::try_from(number).unwrap(), fence.as_i64()),
+                (fence, number)
+            );
         }
         for number in [0, -1, i64::MIN, 1 << 53, i64::MAX] {
             let refused = Fence::try_from(number).unwrap_err().to_string();
-            assert_eq!(refused, format!("invalid fence: {number} is not between 1 and 2^53 - 1"));
+            assert_eq!(
+                refused,
+                format!("invalid fence: {number} is not between 1 and 2^53 - 1")
+            );
         }
     }
 

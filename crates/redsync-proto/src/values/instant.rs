@@ -5,9 +5,9 @@ use core::time::Duration;
 
 /// A point in time on a `Clock`: nanoseconds since that clock's own beginning.
 ///
-/// Unlike `std::time::Instant` it can be made from a number, which is what lets tests drive time, and on the
-/// system clock it goes on counting while the machine sleeps. Instants of different clocks, or of different
-/// machines, cannot be compared.
+/// Unlike `std::time::Instant` it can be made from a number, which is what lets tests drive time,
+/// and on the system clock it goes on counting while the machine sleeps. Instants of different
+/// clocks, or of different machines, cannot be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
@@ -56,7 +56,13 @@ mod tests {
     fn arithmetic_saturates_instead_of_wrapping() {
         let early = Instant::from_nanos(5);
         assert_eq!(early - Duration::from_secs(1), Instant::from_nanos(0));
-        assert_eq!(Instant::from_nanos(u64::MAX) + Duration::MAX, Instant::from_nanos(u64::MAX));
-        assert_eq!(early.saturating_since(Instant::from_nanos(9)), Duration::ZERO);
+        assert_eq!(
+            Instant::from_nanos(u64::MAX) + Duration::MAX,
+            Instant::from_nanos(u64::MAX)
+        );
+        assert_eq!(
+            early.saturating_since(Instant::from_nanos(9)),
+            Duration::ZERO
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Lock names, and the names derived from them: the locks of a semaphore, and names with a client's prefix.
+//! Lock names, and the names derived from them: the locks of a semaphore, and names with a client's
+//! prefix.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -6,8 +7,8 @@ use core::fmt;
 
 use crate::InvalidOption;
 
-/// The name of a lock: any non-empty text of up to 1 KiB without a [reserved part](LockName::RESERVED). On a
-/// server it is the key, as it stands.
+/// The name of a lock: any non-empty text of up to 1 KiB without a [reserved
+/// part](LockName::RESERVED). On a server it is the key, as it stands.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Arc<str>);
 
@@ -15,8 +16,8 @@ impl LockName {
     /// The longest name, in bytes.
     pub const MAX_BYTES: usize = 1024;
 
-    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it, under keys
-    /// with these parts; a lock of such a name would overwrite them. Only the locks of a
+    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it,
+    /// under keys with these parts; a lock of such a name would overwrite them. Only the locks of a
     /// [semaphore](LockName::slot) have such names.
     pub const RESERVED: [&'static str; 2] = ["}:redsync:", ":redsync:tagged:"];
 
@@ -50,8 +51,8 @@ impl LockName {
         &self.0
     }
 
-    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the first `{`
-    /// and the next `}`.
+    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the
+    /// first `{` and the next `}`.
     pub fn has_hash_tag(&self) -> bool {
         has_hash_tag(&self.0)
     }
@@ -92,8 +93,8 @@ impl LockName {
         self.derive(text, "for a semaphore")
     }
 
-    /// Makes a name of `text`, which contains this name. If it is too long, the error gives the limit for
-    /// this name, and mentions the `purpose`.
+    /// Makes a name of `text`, which contains this name. If it is too long, the error gives the
+    /// limit for this name, and mentions the `purpose`.
     ///
     /// # Errors
     ///
@@ -103,8 +104,10 @@ impl LockName {
         let bytes = self.0.len();
         match text.as_ref().len().checked_sub(Self::MAX_BYTES) {
             Some(excess @ 1..) => {
-                let reason =
-                    format!("it has {bytes} bytes; {purpose}, the most is {}", bytes.saturating_sub(excess));
+                let reason = format!(
+                    "it has {bytes} bytes; {purpose}, the most is {}",
+                    bytes.saturating_sub(excess)
+                );
                 Err(InvalidOption::new("name", reason))
             }
             _ => Self::new(text),
@@ -114,7 +117,8 @@ impl LockName {
 
 // The names under which nodes keep the locks of a client with a prefix.
 impl LockName {
-    /// `prefix` and this name. For a lock of a semaphore, the prefix comes before the semaphore's name.
+    /// `prefix` and this name. For a lock of a semaphore, the prefix comes before the semaphore's
+    /// name.
     ///
     /// # Errors
     ///
@@ -123,11 +127,16 @@ impl LockName {
     pub fn with_prefix(&self, prefix: &str) -> Result<Self, InvalidOption> {
         const PURPOSE: &str = "with this prefix";
         if let Some((semaphore, part)) = split_semaphore_lock(&self.0) {
-            return self.derive(format!("{prefix}{semaphore}"), PURPOSE)?.part(part);
+            return self
+                .derive(format!("{prefix}{semaphore}"), PURPOSE)?
+                .part(part);
         }
         let key = self.derive(format!("{prefix}{self}"), PURPOSE)?;
         match part_of(&key.0) {
-            Some(_) => Err(InvalidOption::new("name", "with this prefix, it is a lock of a semaphore")),
+            Some(_) => Err(InvalidOption::new(
+                "name",
+                "with this prefix, it is a lock of a semaphore",
+            )),
             None => Ok(key),
         }
     }
@@ -136,7 +145,10 @@ impl LockName {
     #[doc(hidden)]
     pub fn without_prefix(&self, prefix: &str) -> Option<Self> {
         match split_semaphore_lock(&self.0) {
-            Some((semaphore, part)) => Self::new(semaphore.strip_prefix(prefix)?).ok()?.part(part).ok(),
+            Some((semaphore, part)) => Self::new(semaphore.strip_prefix(prefix)?)
+                .ok()?
+                .part(part)
+                .ok(),
             None => Self::new(self.0.strip_prefix(prefix)?).ok(),
         }
     }
@@ -151,36 +163,49 @@ impl LockName {
     /// [`InvalidOption`] if the name leaves no room for it.
     #[doc(hidden)]
     pub fn release_request(&self, token_hash: u64) -> Result<Self, InvalidOption> {
-        self.derive(format!("{self}{RELEASE_REQUEST}{token_hash:016x}"), "for a request to release")
+        self.derive(
+            format!("{self}{RELEASE_REQUEST}{token_hash:016x}"),
+            "for a request to release",
+        )
     }
 
     /// True if this has the form of a [`release_request`](Self::release_request).
     #[doc(hidden)]
     pub fn is_release_request(&self) -> bool {
-        self.0.rsplit_once(RELEASE_REQUEST).is_some_and(|(_, hash)| is_hash(hash))
+        self.0
+            .rsplit_once(RELEASE_REQUEST)
+            .is_some_and(|(_, hash)| is_hash(hash))
     }
 }
 
-/// Returns the suffix (`slot:3`, `slots`) if `name` is one of a semaphore's locks, or a request to release
-/// one of its slots.
+/// Returns the suffix (`slot:3`, `slots`) if `name` is one of a semaphore's locks, or a request to
+/// release one of its slots.
 fn part_of(name: &str) -> Option<&str> {
     split_semaphore_lock(name).map(|(_, part)| part)
 }
 
 /// Splits such a name into the semaphore's name and the suffix.
 fn split_semaphore_lock(name: &str) -> Option<(&str, &str)> {
-    let untagged = name.strip_prefix('{').and_then(|name| name.split_once(AFTER_NAME));
+    let untagged = name
+        .strip_prefix('{')
+        .and_then(|name| name.split_once(AFTER_NAME));
     let untagged = untagged.filter(|(semaphore, _)| !has_hash_tag(semaphore));
-    let tagged = name.split_once(AFTER_TAGGED).filter(|(semaphore, _)| has_hash_tag(semaphore));
+    let tagged = name
+        .split_once(AFTER_TAGGED)
+        .filter(|(semaphore, _)| has_hash_tag(semaphore));
     let is_part = |(semaphore, part): &(&str, &str)| {
         let slot = part
             .split_once(RELEASE_REQUEST)
             .filter(|(_, hash)| is_hash(hash))
             .map_or(*part, |(slot, _)| slot);
-        let number = slot.strip_prefix(SLOT).and_then(|number| number.parse::<u32>().ok());
+        let number = slot
+            .strip_prefix(SLOT)
+            .and_then(|number| number.parse::<u32>().ok());
         let is_slot = number.is_some_and(|number| slot == format!("{SLOT}{number}"));
-        let is_own =
-            !semaphore.is_empty() && !LockName::RESERVED.iter().any(|reserved| semaphore.contains(reserved));
+        let is_own = !semaphore.is_empty()
+            && !LockName::RESERVED
+                .iter()
+                .any(|reserved| semaphore.contains(reserved));
         is_own && (is_slot || *part == CAPACITY)
     };
     untagged.into_iter().chain(tagged).find(is_part)
@@ -194,11 +219,12 @@ const AFTER_NAME: &str = LockName::RESERVED[0];
 const AFTER_TAGGED: &str = LockName::RESERVED[1];
 const SLOT: &str = "slot:";
 const CAPACITY: &str = "slots";
-/// Between a lock's name and the hash of its holder's token, in the name of a request to release the lock.
+/// Between a lock's name and the hash of its holder's token, in the name of a request to release
+/// the lock.
 const RELEASE_REQUEST: &str = ":asked:";
 
-/// True if only a part of the key determines its slot: the text between the first `{` and the next `}`,
-/// unless it is empty. Redis Cluster specification, "Hash tags".
+/// True if only a part of the key determines its slot: the text between the first `{` and the next
+/// `}`, unless it is empty. Redis Cluster specification, "Hash tags".
 fn has_hash_tag(key: &str) -> bool {
     // A plain loop, because names are short and this runs for each request.
     let mut rest = key.bytes().skip_while(|byte| *byte != b'{').skip(1);
@@ -231,7 +257,10 @@ mod tests {
 
     #[test]
     fn a_name_is_neither_empty_nor_longer_than_a_kibibyte() {
-        assert_eq!(LockName::new("").unwrap_err().to_string(), "invalid name: it is empty");
+        assert_eq!(
+            LockName::new("").unwrap_err().to_string(),
+            "invalid name: it is empty"
+        );
         let message = LockName::new("n".repeat(1025)).unwrap_err().to_string();
         assert_eq!(message, "invalid name: it has 1025 bytes; the most is 1024");
         assert!(LockName::new("n".repeat(1024)).is_ok());
@@ -251,9 +280,13 @@ mod tests {
             );
             assert_eq!(message, said, "{name}");
         }
-        for name in
-            ["redsync:line", "x:redsync:fence", "{x}:redsync", "redsync:tagged:line", "redsync:grants:x"]
-        {
+        for name in [
+            "redsync:line",
+            "x:redsync:fence",
+            "{x}:redsync",
+            "redsync:tagged:line",
+            "redsync:grants:x",
+        ] {
             assert!(LockName::new(name).is_ok(), "{name}");
         }
     }
@@ -261,17 +294,32 @@ mod tests {
     #[test]
     fn each_slot_is_a_lock_with_a_name_of_its_own() {
         for (semaphore, slot, mark) in [
-            ("render", "{render}:redsync:slot:3", "{render}:redsync:slots"),
+            (
+                "render",
+                "{render}:redsync:slot:3",
+                "{render}:redsync:slots",
+            ),
             ("a}b", "{a}b}:redsync:slot:3", "{a}b}:redsync:slots"),
-            ("{x}", "{x}:redsync:tagged:slot:3", "{x}:redsync:tagged:slots"),
-            ("{x}:1", "{x}:1:redsync:tagged:slot:3", "{x}:1:redsync:tagged:slots"),
+            (
+                "{x}",
+                "{x}:redsync:tagged:slot:3",
+                "{x}:redsync:tagged:slots",
+            ),
+            (
+                "{x}:1",
+                "{x}:1:redsync:tagged:slot:3",
+                "{x}:1:redsync:tagged:slots",
+            ),
         ] {
             let semaphore = LockName::new(semaphore).unwrap();
             assert_eq!(semaphore.slot(3).unwrap().as_str(), slot);
             assert_eq!(semaphore.slots_mark().unwrap().as_str(), mark);
             assert_eq!(semaphore.slot(3).unwrap().slot_number(), Some(3));
             assert_eq!(
-                (semaphore.slot_number(), semaphore.slots_mark().unwrap().slot_number()),
+                (
+                    semaphore.slot_number(),
+                    semaphore.slots_mark().unwrap().slot_number()
+                ),
                 (None, None)
             );
         }

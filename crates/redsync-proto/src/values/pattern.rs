@@ -29,7 +29,10 @@ impl Pattern {
     pub fn new(text: impl Into<String>) -> Result<Self, InvalidOption> {
         let text = text.into();
         match text.len() {
-            0 => Err(InvalidOption::new("pattern", "it is empty; * matches every name")),
+            0 => Err(InvalidOption::new(
+                "pattern",
+                "it is empty; * matches every name",
+            )),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
                 "pattern",
                 format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
@@ -51,8 +54,8 @@ impl Pattern {
     /// True if the whole of `name` matches.
     pub fn matches(&self, name: &str) -> bool {
         let (mut pattern, mut name) = (self.0.as_bytes(), name.as_bytes());
-        // The pattern after the last star, and the part of the name that the star may still take. Earlier
-        // stars need no second try, because the last one can take all that they could.
+        // The pattern after the last star, and the part of the name that the star may still take.
+        // Earlier stars need no second try, because the last one can take all that they could.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {
             if let [b'*', rest @ ..] = pattern {
@@ -79,7 +82,8 @@ impl Pattern {
     }
 }
 
-/// Returns the rest of a pattern if its first part matches `byte`. The pattern must not begin with a star.
+/// Returns the rest of a pattern if its first part matches `byte`. The pattern must not begin with
+/// a star.
 fn after_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (matches, rest) = match pattern {
         [] => return None,
@@ -91,8 +95,8 @@ fn after_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     matches.then_some(rest)
 }
 
-/// Returns whether a set has `byte`, and what follows the set. `set` begins after the `[`. A set without a
-/// `]` ends with the pattern.
+/// Returns whether a set has `byte`, and what follows the set. `set` begins after the `[`. A set
+/// without a `]` ends with the pattern.
 fn in_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut set) = match set {
         [b'^', rest @ ..] => (true, rest),
@@ -158,7 +162,11 @@ mod tests {
             ("plain", "plains", false),
         ];
         for (pattern, name, matches) in cases {
-            assert_eq!(Pattern::new(pattern).unwrap().matches(name), matches, "{pattern} {name}");
+            assert_eq!(
+                Pattern::new(pattern).unwrap().matches(name),
+                matches,
+                "{pattern} {name}"
+            );
         }
     }
 
@@ -170,8 +178,18 @@ mod tests {
 
     #[test]
     fn a_pattern_is_neither_empty_nor_too_long() {
-        assert!(Pattern::new("").unwrap_err().to_string().contains("* matches every name"));
-        assert!(Pattern::new("p".repeat(2049)).unwrap_err().to_string().contains("2049 bytes"));
+        assert!(
+            Pattern::new("")
+                .unwrap_err()
+                .to_string()
+                .contains("* matches every name")
+        );
+        assert!(
+            Pattern::new("p".repeat(2049))
+                .unwrap_err()
+                .to_string()
+                .contains("2049 bytes")
+        );
         assert_eq!(Pattern::everything(), Pattern::new("*").unwrap());
     }
 }

@@ -10,8 +10,8 @@ use crate::words::clean;
 /// The reply to a request to acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Acquired {
-    /// The token has the lease for the expiry that the client asked for. Contains the lock's counter if the
-    /// client asked for a fence.
+    /// The token has the lease for the expiry that the client asked for. Contains the lock's
+    /// counter if the client asked for a fence.
     Granted(Option<Fence>),
     /// Another token has it.
     Taken(Holder),
@@ -22,17 +22,20 @@ pub enum Acquired {
 pub enum IfFree {
     /// Leaves it free.
     Leave,
-    /// Grants it to the token. A guard repairs a lost lease in this way while its other leases are valid.
-    /// Go's redsync: `WithSetNXOnExtend`.
+    /// Grants it to the token. A guard repairs a lost lease in this way while its other leases are
+    /// valid. Go's redsync: `WithSetNXOnExtend`.
     Retake,
 }
 
 /// The reply to a request to extend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::enum_variant_names, reason = "the plain outcome has the plain name")]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "the plain outcome has the plain name"
+)]
 pub enum Extended<H = Holder> {
-    /// The token's lease lasts for the expiry that the client asked for. Contains the lock's counter if the
-    /// client asked for a fence.
+    /// The token's lease lasts for the expiry that the client asked for. Contains the lock's
+    /// counter if the client asked for a fence.
     Extended(Option<Fence>),
     /// The name was free. The token has the lease again.
     Retaken,
@@ -44,7 +47,10 @@ pub enum Extended<H = Holder> {
 
 /// The reply to a request to release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::enum_variant_names, reason = "the plain outcome has the plain name")]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "the plain outcome has the plain name"
+)]
 pub enum Released<H = Holder> {
     /// The token had the lease, and has it no longer.
     Released,
@@ -66,7 +72,10 @@ pub struct Holder {
 impl Holder {
     /// The holder with `token`, whose lease lasts for another `time_left`.
     pub fn new(token: impl Into<String>, time_left: TimeLeft) -> Self {
-        Self { token: token.into(), time_left }
+        Self {
+            token: token.into(),
+            time_left,
+        }
     }
 
     /// The token's text as the node stores it. Bytes that are not valid UTF-8 are replaced.
@@ -79,23 +88,23 @@ impl Holder {
         crate::owner_in(&self.token)
     }
 
-    /// What the holder says about its work, if anything. Any program may have written it, so escape it before
-    /// you print it.
+    /// What the holder says about its work, if anything. Any program may have written it, so escape
+    /// it before you print it.
     pub fn payload(&self) -> Option<&str> {
         crate::payload_in(&self.token)
     }
 
-    /// When the holder asked for the lock: milliseconds since 1970, by its wall clock. `None` if the token
-    /// does not say, like those of other libraries.
+    /// When the holder asked for the lock: milliseconds since 1970, by its wall clock. `None` if
+    /// the token does not say, like those of other libraries.
     ///
     /// A holder that waited in the queue got the lock later. Nodes do not record when.
     pub fn since(&self) -> Option<u64> {
         crate::facts_in(&self.token).map(|facts| facts.since)
     }
 
-    /// True if the holder renews its lease until it releases the lock. Then [`time_left`](Self::time_left)
-    /// does not show when the lock becomes free. `None` if the token does not say, like those of other
-    /// libraries.
+    /// True if the holder renews its lease until it releases the lock. Then
+    /// [`time_left`](Self::time_left) does not show when the lock becomes free. `None` if the token
+    /// does not say, like those of other libraries.
     ///
     /// A process that adopts a lease keeps the token, so this still describes the first holder.
     pub fn renews(&self) -> Option<bool> {
@@ -109,9 +118,10 @@ impl Holder {
 
     /// True if the key probably holds other data than a lock, such as a cached value.
     ///
-    /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its value has
-    /// characters that such texts lack, or if its value is too short to be random and lasts for more than a
-    /// minute. An e-mail address in the value does not count as an owner's label.
+    /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its
+    /// value has characters that such texts lack, or if its value is too short to be random and
+    /// lasts for more than a minute. An e-mail address in the value does not count as an owner's
+    /// label.
     pub fn seems_no_lock(&self) -> bool {
         if self.token == crate::Token::READERS {
             return false;
@@ -131,32 +141,41 @@ impl Holder {
             _ => (self.token.as_str(), false),
         };
         let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
-        let is_token = self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_of_token);
+        let is_token =
+            self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_of_token);
 
-        // `christopher.miller@example.com` is long enough, but a random text of that length has a digit or a capital.
+        // `christopher.miller@example.com` is long enough, but a random text of that length has a
+        // digit or a capital.
         let is_address = self.owner().is_some_and(is_domain)
-            && !random.bytes().any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
+            && !random
+                .bytes()
+                .any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
         let is_short = random.len() < 16 && !may_be_short;
 
         !is_token || (lasts_long && (is_short || is_address))
     }
 
-    /// True if the token has redsync's form: hexadecimal digits and a label. Fewer digits than redsync draws
-    /// count only before a label of the form `HOST:PID`.
+    /// True if the token has redsync's form: hexadecimal digits and a label. Fewer digits than
+    /// redsync draws count only before a label of the form `HOST:PID`.
     #[doc(hidden)]
     pub fn has_redsync_token(&self) -> bool {
-        let Some(owner) = self.owner() else { return false };
+        let Some(owner) = self.owner() else {
+            return false;
+        };
         let random = self.token.split(['.', '@']).next().unwrap_or_default();
 
         let is_hex = !random.is_empty() && random.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let names_process = owner.rsplit_once(':').is_some_and(|(_, pid)| pid.parse::<u32>().is_ok());
+        let names_process = owner
+            .rsplit_once(':')
+            .is_some_and(|(_, pid)| pid.parse::<u32>().is_ok());
         is_hex && (random.len() == 2 * crate::Token::RANDOM_BYTES || names_process)
     }
 }
 
 /// True for a text such as `example.com`.
 fn is_domain(text: &str) -> bool {
-    text.rsplit_once('.').is_some_and(|(_, last)| last.bytes().all(|byte| byte.is_ascii_alphabetic()))
+    text.rsplit_once('.')
+        .is_some_and(|(_, last)| last.bytes().all(|byte| byte.is_ascii_alphabetic()))
 }
 
 /// The owner's label, or the beginning of a token without one.

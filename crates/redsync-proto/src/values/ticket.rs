@@ -1,11 +1,11 @@
-//! Tickets, which order the queue, and rounds, which link a pushed grant to the request that queued its
-//! waiter.
+//! Tickets, which order the queue, and rounds, which link a pushed grant to the request that queued
+//! its waiter.
 
 use core::fmt;
 
-/// A waiter's time of arrival, in microseconds since 1970. The waiter with the lowest ticket is next, and the
-/// lower token breaks a tie. All nodes use this order, so they converge on one waiter. This is the number of
-/// Lamport's bakery algorithm.
+/// A waiter's time of arrival, in microseconds since 1970. The waiter with the lowest ticket is
+/// next, and the lower token breaks a tie. All nodes use this order, so they converge on one
+/// waiter. This is the number of Lamport's bakery algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
@@ -13,9 +13,14 @@ impl Ticket {
     /// The highest ticket. Scores of sorted sets and numbers in Lua are exact up to here.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// The ticket of a waiter that arrived at `micros`, in microseconds since 1970; [`Ticket::MAX`] at most.
+    /// The ticket of a waiter that arrived at `micros`, in microseconds since 1970; [`Ticket::MAX`]
+    /// at most.
     pub const fn from_micros(micros: u64) -> Self {
-        if micros > Self::MAX.0 { Self::MAX } else { Self(micros) }
+        if micros > Self::MAX.0 {
+            Self::MAX
+        } else {
+            Self(micros)
+        }
     }
 
     /// Microseconds since 1970.
@@ -36,9 +41,10 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// The number of a waiter's request. A later request has a higher number. A node stores it with the queue
-/// entry that the request sets or renews, and a pushed grant names it. So the waiter knows that the node
-/// granted the lease after that request was sent, and whether the waiter has yielded the lease since.
+/// The number of a waiter's request. A later request has a higher number. A node stores it with the
+/// queue entry that the request sets or renews, and a pushed grant names it. So the waiter knows
+/// that the node granted the lease after that request was sent, and whether the waiter has yielded
+/// the lease since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(u32);
 

@@ -1,5 +1,5 @@
-//! Tokens, and the text that they carry: random digits, the time of the attempt, flags, the owner's label and
-//! a payload.
+//! Tokens, and the text that they carry: random digits, the time of the attempt, flags, the owner's
+//! label and a payload.
 
 use alloc::format;
 use alloc::string::String;
@@ -10,15 +10,17 @@ use crate::InvalidOption;
 
 /// The owner's unique id for one attempt at a lock. On a server it is the key's value.
 ///
-/// A token belongs to one attempt and is never used again, so that a late request of an old attempt affects
-/// no new one. [`Token::drawn`] makes `DIGITS.TIME@LABEL`: 20 random bytes in 40 hexadecimal digits, the time
-/// in milliseconds since 1970 in 9 digits of base 36, and the owner's label. After the time comes an `r` if
-/// the holder renews its lease, and an `s` if it shares the lock with other readers. So a plain `GET` shows
-/// who holds. Go's redsync: `genValue`, `Mutex.Value`.
+/// A token belongs to one attempt and is never used again, so that a late request of an old attempt
+/// affects no new one. [`Token::drawn`] makes `DIGITS.TIME@LABEL`: 20 random bytes in 40
+/// hexadecimal digits, the time in milliseconds since 1970 in 9 digits of base 36, and the owner's
+/// label. After the time comes an `r` if the holder renews its lease, and an `s` if it shares the
+/// lock with other readers. So a plain `GET` shows who holds. Go's redsync: `genValue`,
+/// `Mutex.Value`.
 ///
-/// Later versions may add more letters there, in any order, and this version ignores those that it does not
-/// know. Queue entries and lease texts have no room for another field, so new flags belong here. The first
-/// release knows only `r`, `s` and `rs`: with any other letter, it mistakes a reader for an exclusive holder.
+/// Later versions may add more letters there, in any order, and this version ignores those that it
+/// does not know. Queue entries and lease texts have no room for another field, so new flags belong
+/// here. The first release knows only `r`, `s` and `rs`: with any other letter, it mistakes a
+/// reader for an exclusive holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(Arc<str>);
 
@@ -50,7 +52,10 @@ impl Token {
     pub fn from_text(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         match text.len() {
-            0 => Err(InvalidOption::new("token", "it is empty, as a key that nobody owns would be")),
+            0 => Err(InvalidOption::new(
+                "token",
+                "it is empty, as a key that nobody owns would be",
+            )),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
                 "token",
                 format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
@@ -69,8 +74,9 @@ impl Token {
     /// How many random bytes a token has.
     pub const RANDOM_BYTES: usize = 20;
 
-    /// What a node names as the holder of a lease that readers share. Programs that use other libraries see
-    /// it, too. It is not unique, so it is no token: [`from_text`](Token::from_text) refuses it.
+    /// What a node names as the holder of a lease that readers share. Programs that use other
+    /// libraries see it, too. It is not unique, so it is no token: [`from_text`](Token::from_text)
+    /// refuses it.
     pub const READERS: &'static str = "0000000000000000000000000000000000000000@readers";
 
     /// A token of these random bytes and `owner`'s label, without the time and flags of
@@ -79,41 +85,65 @@ impl Token {
         Self::assembled(random, None, owner)
     }
 
-    /// A token of these random bytes, drawn at `unix_millis`, milliseconds since 1970 by the wall clock.
-    /// `renews` says whether its holder renews its lease until it releases the lock.
+    /// A token of these random bytes, drawn at `unix_millis`, milliseconds since 1970 by the wall
+    /// clock. `renews` says whether its holder renews its lease until it releases the lock.
     ///
-    /// [`Holder::since`](crate::Holder::since) and [`Holder::renews`](crate::Holder::renews) return both.
-    /// They are for display, and decide nothing. A time after the year 5000 is cut.
+    /// [`Holder::since`](crate::Holder::since) and [`Holder::renews`](crate::Holder::renews) return
+    /// both. They are for display, and decide nothing. A time after the year 5000 is cut.
     pub fn drawn(
         random: [u8; Self::RANDOM_BYTES],
         owner: &OwnerLabel,
         unix_millis: u64,
         renews: bool,
     ) -> Self {
-        Self::assembled(random, Some(Facts { since: unix_millis, renews, shares: false }), owner)
+        Self::assembled(
+            random,
+            Some(Facts {
+                since: unix_millis,
+                renews,
+                shares: false,
+            }),
+            owner,
+        )
     }
 
-    /// Like [`drawn`](Token::drawn), for a reader. Nodes grant the lock to any number of readers at once, but
-    /// never to a reader and a writer.
+    /// Like [`drawn`](Token::drawn), for a reader. Nodes grant the lock to any number of readers at
+    /// once, but never to a reader and a writer.
     pub fn drawn_to_share(
         random: [u8; Self::RANDOM_BYTES],
         owner: &OwnerLabel,
         unix_millis: u64,
         renews: bool,
     ) -> Self {
-        Self::assembled(random, Some(Facts { since: unix_millis, renews, shares: true }), owner)
+        Self::assembled(
+            random,
+            Some(Facts {
+                since: unix_millis,
+                renews,
+                shares: true,
+            }),
+            owner,
+        )
     }
 
-    fn assembled(random: [u8; Self::RANDOM_BYTES], facts: Option<Facts>, owner: &OwnerLabel) -> Self {
+    fn assembled(
+        random: [u8; Self::RANDOM_BYTES],
+        facts: Option<Facts>,
+        owner: &OwnerLabel,
+    ) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         // Aligned and padded, so that `from_utf8` checks whole words.
         #[repr(align(16))]
         struct Digits([u8; 48]);
         let mut digits = Digits([0; 48]);
         for (pair, byte) in digits.0.chunks_exact_mut(2).zip(random) {
-            pair.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+            pair.copy_from_slice(&[
+                DIGITS[usize::from(byte >> 4)],
+                DIGITS[usize::from(byte & 15)],
+            ]);
         }
-        let digits = core::str::from_utf8(&digits.0).unwrap_or_else(|_| unreachable!("digits are text"));
+        let digits =
+            core::str::from_utf8(&digits.0).unwrap_or_else(|_| unreachable!("digits are text"));
         let digits = &digits[..2 * Self::RANDOM_BYTES];
         let mut text = String::with_capacity(digits.len() + Facts::MOST_BYTES + 1 + owner.0.len());
         text.push_str(digits);
@@ -136,7 +166,10 @@ impl Token {
 pub fn is_shared(token: &str) -> bool {
     // This runs for each request, so it looks for the letter before it parses the whole token.
     const LETTERS: usize = 2 * Token::RANDOM_BYTES + 1 + Facts::TIME_DIGITS;
-    let mut letters = token.bytes().skip(LETTERS).take_while(u8::is_ascii_alphabetic);
+    let mut letters = token
+        .bytes()
+        .skip(LETTERS)
+        .take_while(u8::is_ascii_alphabetic);
     letters.any(|letter| letter == b's') && facts_in(token).is_some_and(|facts| facts.shares)
 }
 
@@ -144,7 +177,8 @@ pub fn is_shared(token: &str) -> bool {
 pub fn owner_in(token: &str) -> Option<&str> {
     let suffix = token.split_once('@')?.1;
     // A label has no blanks. The payload follows the first one.
-    Some(suffix.split_once(' ').map_or(suffix, |(owner, _)| owner)).filter(|owner| !owner.is_empty())
+    Some(suffix.split_once(' ').map_or(suffix, |(owner, _)| owner))
+        .filter(|owner| !owner.is_empty())
 }
 
 /// The payload in `token`, which may be any text.
@@ -169,11 +203,19 @@ pub fn facts_in(token: &str) -> Option<Facts> {
     let (random, suffix) = token.split_once('@')?.0.split_once('.')?;
     let (time, letters) = suffix.split_at_checked(Facts::TIME_DIGITS)?;
     let is_written_here = random.len() == 2 * Token::RANDOM_BYTES
-        && random.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-        && time.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
+        && random
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        && time
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
         && letters.bytes().all(|byte| byte.is_ascii_alphabetic());
     let since = u64::from_str_radix(time, Facts::RADIX).ok()?;
-    is_written_here.then_some(Facts { since, renews: letters.contains('r'), shares: letters.contains('s') })
+    is_written_here.then_some(Facts {
+        since,
+        renews: letters.contains('r'),
+        shares: letters.contains('s'),
+    })
 }
 
 impl Facts {
@@ -188,13 +230,17 @@ impl Facts {
     fn write(self, text: &mut String) {
         const DIGITS: &[u8; Facts::RADIX as usize] = b"0123456789abcdefghijklmnopqrstuvwxyz";
         let mut digits = [b'0'; Self::TIME_DIGITS];
-        let mut rest = self.since.min(u64::from(Self::RADIX).pow(Self::TIME_DIGITS as u32) - 1);
+        let mut rest = self
+            .since
+            .min(u64::from(Self::RADIX).pow(Self::TIME_DIGITS as u32) - 1);
         for digit in digits.iter_mut().rev() {
             *digit = DIGITS[(rest % u64::from(Self::RADIX)) as usize];
             rest /= u64::from(Self::RADIX);
         }
         text.push('.');
-        text.push_str(core::str::from_utf8(&digits).unwrap_or_else(|_| unreachable!("digits are text")));
+        text.push_str(
+            core::str::from_utf8(&digits).unwrap_or_else(|_| unreachable!("digits are text")),
+        );
         if self.renews {
             text.push('r');
         }
@@ -216,10 +262,11 @@ impl fmt::Debug for Token {
     }
 }
 
-/// A holder's description of its work, for people: a text of up to 256 bytes, without control characters.
+/// A holder's description of its work, for people: a text of up to 256 bytes, without control
+/// characters.
 ///
-/// It is the last part of the token, after a blank. So it costs no request, and stays the same while the lock
-/// is held.
+/// It is the last part of the token, after a blank. So it costs no request, and stays the same
+/// while the lock is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payload(Arc<str>);
 
@@ -231,23 +278,27 @@ impl Payload {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or holds control characters,
-    /// such as line ends.
+    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or holds control
+    /// characters, such as line ends.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         let refuse = |reason| Err(InvalidOption::new("payload", reason));
         match text.len() {
             0 => refuse("it is empty".into()),
-            bytes if bytes > Self::MAX_BYTES => {
-                refuse(format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES))
+            bytes if bytes > Self::MAX_BYTES => refuse(format!(
+                "it has {bytes} bytes; the most is {}",
+                Self::MAX_BYTES
+            )),
+            _ if text.chars().any(char::is_control) => {
+                refuse(format!("{text:?} holds control characters"))
             }
-            _ if text.chars().any(char::is_control) => refuse(format!("{text:?} holds control characters")),
             _ => Ok(Self(text.into())),
         }
     }
 }
 
-/// Names the owner of a lock, for people: `host:pid` unless set. Printable, without blanks, up to 128 bytes.
+/// Names the owner of a lock, for people: `host:pid` unless set. Printable, without blanks, up to
+/// 128 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnerLabel(Arc<str>);
 
@@ -259,15 +310,19 @@ impl OwnerLabel {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`OwnerLabel::MAX_BYTES`], or holds blanks or control
-    /// characters, which would make status lines ambiguous.
+    /// [`InvalidOption`] when it is empty, longer than [`OwnerLabel::MAX_BYTES`], or holds blanks
+    /// or control characters, which would make status lines ambiguous.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         if text.is_empty() {
             return Err(InvalidOption::new("owner", "it is empty"));
         }
         if text.len() > Self::MAX_BYTES {
-            let reason = format!("it has {} bytes; the most is {}", text.len(), Self::MAX_BYTES);
+            let reason = format!(
+                "it has {} bytes; the most is {}",
+                text.len(),
+                Self::MAX_BYTES
+            );
             return Err(InvalidOption::new("owner", reason));
         }
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
@@ -281,7 +336,13 @@ impl OwnerLabel {
     pub fn of_process(host: &str, pid: u32) -> Self {
         let mut text: String = host
             .chars()
-            .map(|c| if c.is_control() || c.is_whitespace() { '-' } else { c })
+            .map(|c| {
+                if c.is_control() || c.is_whitespace() {
+                    '-'
+                } else {
+                    c
+                }
+            })
             .scan(0, |bytes, c| {
                 *bytes += c.len_utf8();
                 (*bytes <= Self::MAX_BYTES - 16).then_some(c)
@@ -318,19 +379,44 @@ mod tests {
     #[test]
     fn a_token_says_when_it_was_drawn_and_whether_its_holder_renews() {
         let owner = OwnerLabel::new("web-2:311").unwrap();
-        for since in [0, 1, 1_785_312_345_678, 36_u64.pow(8) - 1, 36_u64.pow(8), 36_u64.pow(9) - 1] {
+        for since in [
+            0,
+            1,
+            1_785_312_345_678,
+            36_u64.pow(8) - 1,
+            36_u64.pow(8),
+            36_u64.pow(9) - 1,
+        ] {
             for renews in [false, true] {
                 let token = Token::drawn([0xa5; 20], &owner, since, renews);
-                let facts = Facts { since, renews, shares: false };
+                let facts = Facts {
+                    since,
+                    renews,
+                    shares: false,
+                };
                 assert_eq!(facts_in(token.as_str()), Some(facts), "{token}");
                 assert_eq!(token.owner(), Some("web-2:311"));
                 let shared = Token::drawn_to_share([0xa5; 20], &owner, since, renews);
-                assert_eq!(facts_in(shared.as_str()), Some(Facts { shares: true, ..facts }), "{shared}");
-                assert!(shared.is_shared() && !token.is_shared(), "{shared}, {token}");
+                assert_eq!(
+                    facts_in(shared.as_str()),
+                    Some(Facts {
+                        shares: true,
+                        ..facts
+                    }),
+                    "{shared}"
+                );
+                assert!(
+                    shared.is_shared() && !token.is_shared(),
+                    "{shared}, {token}"
+                );
             }
         }
         let far = Token::drawn([0xa5; 20], &owner, u64::MAX, true);
-        let latest = Facts { since: 36_u64.pow(9) - 1, renews: true, shares: false };
+        let latest = Facts {
+            since: 36_u64.pow(9) - 1,
+            renews: true,
+            shares: false,
+        };
         assert_eq!(facts_in(far.as_str()), Some(latest));
         let spelt = Token::drawn([0xa5; 20], &owner, 1_785_312_345_678, true);
         assert_eq!(&spelt.as_str()[40..], ".0ms5svia6r@web-2:311");
@@ -368,16 +454,23 @@ mod tests {
             ("sr", true, true),
             ("qSrXsZ", true, true),
         ] {
-            let token = format!("0123456789abcdef0123456789abcdef01234567.0ms6emw7y{letters}@web-2:311");
+            let token =
+                format!("0123456789abcdef0123456789abcdef01234567.0ms6emw7y{letters}@web-2:311");
             let facts = facts_in(&token).unwrap();
-            assert_eq!((facts.renews, facts.shares, is_shared(&token)), (renews, shares, shares), "{token}");
+            assert_eq!(
+                (facts.renews, facts.shares, is_shared(&token)),
+                (renews, shares, shares),
+                "{token}"
+            );
         }
     }
 
     #[test]
     fn only_a_drawn_token_can_be_shared() {
         let is_shared = |text: &str| Token::from_text(text).unwrap().is_shared();
-        assert!(is_shared("0123456789abcdef0123456789abcdef01234567.0ms6emw7ys@web-2:311"));
+        assert!(is_shared(
+            "0123456789abcdef0123456789abcdef01234567.0ms6emw7ys@web-2:311"
+        ));
         for other in [
             "0123456789abcdef0123456789abcdef01234567.0ms6emw7s@web-2:311",
             "0123456789ABCDEF0123456789abcdef01234567.0ms6emw7ys@web-2:311",
@@ -390,12 +483,30 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_with_a_reason() {
-        assert!(Token::from_text("").unwrap_err().to_string().contains("empty"));
-        assert!(Token::from_text("t".repeat(513)).unwrap_err().to_string().contains("513 bytes"));
-        assert!(Token::from_text(Token::READERS).unwrap_err().to_string().contains("all readers"));
+        assert!(
+            Token::from_text("")
+                .unwrap_err()
+                .to_string()
+                .contains("empty")
+        );
+        assert!(
+            Token::from_text("t".repeat(513))
+                .unwrap_err()
+                .to_string()
+                .contains("513 bytes")
+        );
+        assert!(
+            Token::from_text(Token::READERS)
+                .unwrap_err()
+                .to_string()
+                .contains("all readers")
+        );
         assert!(OwnerLabel::new("").is_err());
         let message = OwnerLabel::new("two words").unwrap_err().to_string();
-        assert_eq!(message, "invalid owner: \"two words\" holds blanks or control characters");
+        assert_eq!(
+            message,
+            "invalid owner: \"two words\" holds blanks or control characters"
+        );
     }
 
     #[test]

@@ -8,13 +8,16 @@ pub(super) fn prelude(quirks: &[Quirk]) -> Option<String> {
         Some(match quirk {
             Quirk::InfoWithout(field) => format!("quirks.fields['{field}'] = false\n"),
             Quirk::InfoShows(field, value) => format!("quirks.fields['{field}'] = '{value}'\n"),
-            Quirk::InfoWithoutSection(heading) => format!("quirks.hidden_sections['{heading}'] = true\n"),
+            Quirk::InfoWithoutSection(heading) => {
+                format!("quirks.hidden_sections['{heading}'] = true\n")
+            }
             Quirk::BarsInScripts(command) => format!("quirks.barred['{command}'] = true\n"),
             Quirk::DeclaredKeysOnly => "quirks.declared_keys_only = true\n".to_owned(),
             Quirk::ScoresAsNumbers => "quirks.scores_as_numbers = true\n".to_owned(),
             Quirk::PublishCountsZero => "quirks.publish_counts_zero = true\n".to_owned(),
             Quirk::NoGlobalUnpack => {
-                "local table, unpack = setmetatable({unpack = unpack}, {__index = table}), nil\n".to_owned()
+                "local table, unpack = setmetatable({unpack = unpack}, {__index = table}), nil\n"
+                    .to_owned()
             }
             _ => return None,
         })

@@ -1,4 +1,5 @@
-//! The ways in which a server may differ from a whole Redis, and what each does to commands and replies.
+//! The ways in which a server may differ from a whole Redis, and what each does to commands and
+//! replies.
 
 use std::time::UNIX_EPOCH;
 
@@ -9,7 +10,8 @@ use crate::resp::Frame;
 /// A command's name is in capitals, and may include a subcommand: `"CLUSTER MYID"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quirk {
-    /// Answers a command with this error, which begins with its code. Scripts can still call the command.
+    /// Answers a command with this error, which begins with its code. Scripts can still call the
+    /// command.
     Refuses(&'static str, &'static str),
     /// Answers a command with this text.
     Answers(&'static str, &'static str),
@@ -63,7 +65,9 @@ impl Quirk {
         let error = match self {
             Self::ClosesAt(name) if is(command, name) => return Some(Objection::Close),
             Self::Refuses(name, error) if is(command, name) => error,
-            Self::ScriptsNeedAKey if is_any(&SCRIPTS) && command.get(2).is_some_and(|keys| keys == b"0") => {
+            Self::ScriptsNeedAKey
+                if is_any(&SCRIPTS) && command.get(2).is_some_and(|keys| keys == b"0") =>
+            {
                 "ERR Lua scripts without any input keys are not supported."
             }
             Self::LuaOff if is_any(&SCRIPTS) || is(command, "SCRIPT") => {
@@ -81,21 +85,31 @@ impl Quirk {
 
     /// Changes the server's reply to `command`.
     pub(super) fn change(self, command: &[Vec<u8>], reply: Frame) -> Frame {
-        let has = |option: &[u8]| command.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
+        let has = |option: &[u8]| {
+            command
+                .iter()
+                .skip(3)
+                .any(|word| word.eq_ignore_ascii_case(option))
+        };
         match self {
             Self::Answers(name, text) if is(command, name) => Frame::bulk(text.as_bytes()),
             _ if reply.is_error() => reply,
-            Self::SetNxGetAnswersNil if is(command, "SET") && has(b"NX") && has(b"GET") => Frame::line("$-1"),
+            Self::SetNxGetAnswersNil if is(command, "SET") && has(b"NX") && has(b"GET") => {
+                Frame::line("$-1")
+            }
             Self::PublishCountsZero if is(command, "PUBLISH") => Frame::line(":0"),
             Self::WholeTimeInMicros if is(command, "TIME") => {
-                let [seconds, micros] = [0, 1].map(|at| String::from_utf8_lossy(&reply.elements[at].text));
+                let [seconds, micros] =
+                    [0, 1].map(|at| String::from_utf8_lossy(&reply.elements[at].text));
                 let fields = [seconds.to_string(), format!("{seconds}{micros:0>6}")];
                 Frame::array(fields.map(|field| Frame::bulk(field.as_bytes())).into())
             }
             _ if !is(command, "INFO") => reply,
             Self::InfoOfServerOnly => {
                 let info = String::from_utf8_lossy(&reply.text);
-                let server = info.split_inclusive("\r\n\r\n").find(|section| section.starts_with("# Server"));
+                let server = info
+                    .split_inclusive("\r\n\r\n")
+                    .find(|section| section.starts_with("# Server"));
                 Frame::bulk(server.unwrap_or_default().as_bytes())
             }
             Self::InfoAdds(line) => Frame::bulk(&[&reply.text, line.as_bytes(), b"\r\n"].concat()),
@@ -106,10 +120,16 @@ impl Quirk {
                 with_field(&reply, "uptime_in_seconds", Some(&seconds.to_string()))
             }
             Self::InfoWithoutSection(heading) => {
-                let (info, heading) = (String::from_utf8_lossy(&reply.text), format!("# {heading}\r\n"));
+                let (info, heading) = (
+                    String::from_utf8_lossy(&reply.text),
+                    format!("# {heading}\r\n"),
+                );
                 let sections = info.split_inclusive("\r\n\r\n");
                 Frame::bulk(
-                    sections.filter(|section| !section.starts_with(&heading)).collect::<String>().as_bytes(),
+                    sections
+                        .filter(|section| !section.starts_with(&heading))
+                        .collect::<String>()
+                        .as_bytes(),
                 )
             }
             _ => reply,
@@ -120,7 +140,11 @@ impl Quirk {
 /// True if `command` begins with the words of `name`.
 pub(super) fn is(command: &[Vec<u8>], name: &str) -> bool {
     let mut words = name.split(' ').enumerate();
-    words.all(|(at, word)| command.get(at).is_some_and(|sent| sent.eq_ignore_ascii_case(word.as_bytes())))
+    words.all(|(at, word)| {
+        command
+            .get(at)
+            .is_some_and(|sent| sent.eq_ignore_ascii_case(word.as_bytes()))
+    })
 }
 
 /// Replaces the value of a field of INFO, or removes the field.
@@ -129,8 +153,10 @@ fn with_field(info: &Frame, field: &str, value: Option<&str>) -> Frame {
         Some((name, _)) if name == field => value.map(|value| format!("{field}:{value}\r\n")),
         _ => Some(line.to_owned()),
     };
-    let info: String =
-        String::from_utf8_lossy(&info.text).split_inclusive('\n').filter_map(changed).collect();
+    let info: String = String::from_utf8_lossy(&info.text)
+        .split_inclusive('\n')
+        .filter_map(changed)
+        .collect();
     Frame::bulk(info.as_bytes())
 }
 

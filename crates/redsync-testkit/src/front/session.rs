@@ -26,23 +26,39 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(ports: Vec<u16>, quirks: &[Quirk]) -> Self {
         let (hashes, counts) = Default::default();
-        Self { ports, quirks: quirks.to_vec(), prelude: lua::prelude(quirks), hashes, counts }
+        Self {
+            ports,
+            quirks: quirks.to_vec(),
+            prelude: lua::prelude(quirks),
+            hashes,
+            counts,
+        }
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {
-        locked(&self.counts).get(name.to_ascii_uppercase().as_bytes()).copied().unwrap_or(0)
+        locked(&self.counts)
+            .get(name.to_ascii_uppercase().as_bytes())
+            .copied()
+            .unwrap_or(0)
     }
 }
 
 /// Serves `client` until it or a server closes its connection.
 pub(super) fn serve(client: &TcpStream, shared: &Shared) -> io::Result<()> {
     let connect = |port: &u16| TcpStream::connect((Ipv4Addr::LOCALHOST, *port));
-    let servers: Vec<TcpStream> = shared.ports.iter().map(connect).collect::<io::Result<_>>()?;
+    let servers: Vec<TcpStream> = shared
+        .ports
+        .iter()
+        .map(connect)
+        .collect::<io::Result<_>>()?;
     let streams = || servers.iter().chain([client]);
     streams().try_for_each(|stream| stream.set_nodelay(true))?;
     let close = || streams().for_each(|stream| _ = stream.shutdown(Shutdown::Both));
-    let downstream =
-        Downstream { client: Mutex::new(client), has_subscribed: AtomicBool::new(false), shared };
+    let downstream = Downstream {
+        client: Mutex::new(client),
+        has_subscribed: AtomicBool::new(false),
+        shared,
+    };
     thread::scope(|scope| {
         let mut shards = Vec::new();
         for server in &servers {
@@ -53,7 +69,12 @@ pub(super) fn serve(client: &TcpStream, shared: &Shared) -> io::Result<()> {
                 close();
             });
         }
-        let ended = Session { shards, downstream: &downstream, shared }.run(client);
+        let ended = Session {
+            shards,
+            downstream: &downstream,
+            shared,
+        }
+        .run(client);
         close();
         ended
     })
@@ -71,14 +92,23 @@ impl Session<'_> {
         let mut input = BufReader::new(client);
         loop {
             let command = resp::read_command(&mut input)?;
-            let Some(name) = command.first() else { continue };
-            *locked(&self.shared.counts).entry(name.to_ascii_uppercase()).or_default() += 1;
+            let Some(name) = command.first() else {
+                continue;
+            };
+            *locked(&self.shared.counts)
+                .entry(name.to_ascii_uppercase())
+                .or_default() += 1;
             let has_subscribed = self.downstream.has_subscribed.load(Ordering::SeqCst);
             let quirks = self.shared.quirks.iter();
-            let reply = match quirks.clone().find_map(|quirk| quirk.objection(&command, has_subscribed)) {
+            let reply = match quirks
+                .clone()
+                .find_map(|quirk| quirk.objection(&command, has_subscribed))
+            {
                 Some(Objection::Close) => return Ok(()),
                 Some(Objection::Error(error)) => Frame::line(&format!("-{error}")),
-                None => quirks.fold(self.answer(&command)?, |reply, quirk| quirk.change(&command, reply)),
+                None => quirks.fold(self.answer(&command)?, |reply, quirk| {
+                    quirk.change(&command, reply)
+                }),
             };
             self.downstream.send(&reply)?;
         }
@@ -87,7 +117,9 @@ impl Session<'_> {
     fn answer(&self, command: &[Vec<u8>]) -> io::Result<Frame> {
         match (&self.shared.prelude, command.len()) {
             (Some(prelude), 2..) if is(command, "EVAL") => self.with_prelude(command, 1, prelude),
-            (Some(prelude), 3..) if is(command, "SCRIPT LOAD") => self.with_prelude(command, 2, prelude),
+            (Some(prelude), 3..) if is(command, "SCRIPT LOAD") => {
+                self.with_prelude(command, 2, prelude)
+            }
             (Some(_), 2..) if is(command, "EVALSHA") => {
                 let mut command = command.to_vec();
                 if let Some(hash) = locked(&self.shared.hashes).get(&command[1]) {
@@ -101,8 +133,8 @@ impl Session<'_> {
         }
     }
 
-    /// Passes on a command whose word `at` is a script. The client goes on knowing the script by its own
-    /// hash.
+    /// Passes on a command whose word `at` is a script. The client goes on knowing the script by
+    /// its own hash.
     fn with_prelude(&self, command: &[Vec<u8>], at: usize, prelude: &str) -> io::Result<Frame> {
         let mut changed = command.to_vec();
         changed[at].splice(..0, prelude.bytes());
@@ -113,17 +145,28 @@ impl Session<'_> {
         }
         locked(&self.shared.hashes).insert(known.text.clone(), actual.text);
         let reply = self.route(&changed)?;
-        Ok(if is(command, "SCRIPT") && !reply.is_error() { known } else { reply })
+        Ok(if is(command, "SCRIPT") && !reply.is_error() {
+            known
+        } else {
+            reply
+        })
     }
 
     /// Scans one shard after the other. The client's cursor contains the number of the shard.
     fn scan(&self, command: &[Vec<u8>]) -> io::Result<Frame> {
-        let number = |text: &[u8]| String::from_utf8_lossy(text).parse::<usize>().map_err(io::Error::other);
-        let (cursor, count, mut command) = (number(&command[1])?, self.shards.len(), command.to_vec());
+        let number = |text: &[u8]| {
+            String::from_utf8_lossy(text)
+                .parse::<usize>()
+                .map_err(io::Error::other)
+        };
+        let (cursor, count, mut command) =
+            (number(&command[1])?, self.shards.len(), command.to_vec());
         let shard = cursor % count;
         command[1] = (cursor / count).to_string().into_bytes();
         let mut reply = self.shards[shard].ask(&command)?;
-        let Some(cursor) = reply.elements.first_mut() else { return Ok(reply) };
+        let Some(cursor) = reply.elements.first_mut() else {
+            return Ok(reply);
+        };
         let next = match number(&cursor.text)? {
             0 => (shard + 1) % count,
             next => next * count + shard,
@@ -132,27 +175,40 @@ impl Session<'_> {
         Ok(Frame::array(reply.elements))
     }
 
-    /// Subscribes to one channel at a time, because each has its own confirmation. Returns the last one.
+    /// Subscribes to one channel at a time, because each has its own confirmation. Returns the last
+    /// one.
     fn subscribe(&self, command: &[Vec<u8>]) -> io::Result<Frame> {
         if let [name, first, others @ ..] = command
             && !others.is_empty()
         {
-            self.downstream.send(&self.subscribe(&[name.clone(), first.clone()])?)?;
+            self.downstream
+                .send(&self.subscribe(&[name.clone(), first.clone()])?)?;
             return self.subscribe(&[std::slice::from_ref(name), others].concat());
         }
         // Set beforehand, because a message may follow the confirmation at once.
         let had_subscribed = self.downstream.has_subscribed.swap(true, Ordering::SeqCst);
         let reply = self.route(command)?;
-        self.downstream.has_subscribed.store(had_subscribed || !reply.is_error(), Ordering::SeqCst);
+        self.downstream
+            .has_subscribed
+            .store(had_subscribed || !reply.is_error(), Ordering::SeqCst);
         Ok(reply)
     }
 
     fn route(&self, command: &[Vec<u8>]) -> io::Result<Frame> {
-        if ["HELLO", "AUTH", "SELECT", "SCRIPT"].iter().any(|name| is(command, name)) {
-            self.shards[1..].iter().try_for_each(|shard| shard.ask(command).map(drop))?;
+        if ["HELLO", "AUTH", "SELECT", "SCRIPT"]
+            .iter()
+            .any(|name| is(command, name))
+        {
+            self.shards[1..]
+                .iter()
+                .try_for_each(|shard| shard.ask(command).map(drop))?;
             return self.shards[0].ask(command);
         }
-        let at = if SCRIPTS.iter().any(|name| is(command, name)) { 3 } else { 1 };
+        let at = if SCRIPTS.iter().any(|name| is(command, name)) {
+            3
+        } else {
+            1
+        };
         let key = command.get(at).map_or(&[][..], |key| hash_tag(key));
         let sum: usize = key.iter().copied().map(usize::from).sum();
         self.shards[sum % self.shards.len()].ask(command)
@@ -205,7 +261,10 @@ impl Downstream<'_> {
 
 /// Returns the text between the first braces of `key`. Without such a text, the whole key.
 fn hash_tag(key: &[u8]) -> &[u8] {
-    let after = key.iter().position(|byte| *byte == b'{').map(|open| &key[open + 1..]);
+    let after = key
+        .iter()
+        .position(|byte| *byte == b'{')
+        .map(|open| &key[open + 1..]);
     let tag = after.and_then(|after| Some(&after[..after.iter().position(|byte| *byte == b'}')?]));
     tag.filter(|tag| !tag.is_empty()).unwrap_or(key)
 }

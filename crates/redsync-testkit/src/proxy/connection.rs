@@ -22,8 +22,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects an accepted client to `upstream`, without blocking. The client does not find the `hidden`
-    /// commands.
+    /// Connects an accepted client to `upstream`, without blocking. The client does not find the
+    /// `hidden` commands.
     pub(super) fn open(
         client: TcpStream,
         upstream: SocketAddr,
@@ -31,14 +31,15 @@ impl Connection {
         hidden: &Arc<[String]>,
         poller: &Poller,
     ) -> Self {
-        let upstream = connecting_to(upstream)
-            .unwrap_or_else(|error| panic!("the proxy cannot make a socket for {upstream}: {error}"));
+        let upstream = connecting_to(upstream).unwrap_or_else(|error| {
+            panic!("the proxy cannot make a socket for {upstream}: {error}")
+        });
         for stream in [&client, &upstream] {
             stream
                 .set_nonblocking(true)
                 .unwrap_or_else(|error| panic!("the proxy cannot configure a connection: {error}"));
-            // Turns off Nagle's algorithm, because only the mode adds latency. macOS refuses options for a
-            // connection that has ended.
+            // Turns off Nagle's algorithm, because only the mode adds latency. macOS refuses
+            // options for a connection that has ended.
             let _ = stream.set_nodelay(true);
             poller.watch(stream);
         }
@@ -61,10 +62,14 @@ impl Connection {
 
     /// Forwards as much as possible in both directions.
     pub(super) fn pump(&mut self, now: Instant) -> Next {
-        // Reads the replies first. The kernel reports a socket's error only once, and this read has to see
-        // it.
-        let replies = self.replies.pump(&self.upstream, &self.client, self.mode, now);
-        let requests = self.requests.pump(&self.client, &self.upstream, self.mode, now);
+        // Reads the replies first. The kernel reports a socket's error only once, and this read has
+        // to see it.
+        let replies = self
+            .replies
+            .pump(&self.upstream, &self.client, self.mode, now);
+        let requests = self
+            .requests
+            .pump(&self.client, &self.upstream, self.mode, now);
         match (requests, replies) {
             (Next::Reset, _) | (_, Next::Reset) => Next::Reset,
             (Next::Over, other) | (other, Next::Over) => other,
@@ -90,8 +95,8 @@ impl Connection {
 
 /// Ends a connection with RST.
 ///
-/// `SO_LINGER` would do so only when the last descriptor of the socket closes. While another thread starts a
-/// process, the child has copies of all descriptors.
+/// `SO_LINGER` would do so only when the last descriptor of the socket closes. While another thread
+/// starts a process, the child has copies of all descriptors.
 #[cfg(target_os = "linux")]
 pub(super) fn reset(stream: &TcpStream) {
     rustix::net::connect_unspec(stream)

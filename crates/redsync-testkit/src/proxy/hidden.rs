@@ -1,8 +1,8 @@
 //! Hides commands of a server from its clients.
 //!
-//! The proxy forwards a refusable `HELLO` instead, with the name of the hidden command as an option. The
-//! server refuses it in the order of the requests, also before a login. The proxy turns this error into that
-//! for an unknown command. Inside `MULTI`, the error comes with `EXEC`.
+//! The proxy forwards a refusable `HELLO` instead, with the name of the hidden command as an
+//! option. The server refuses it in the order of the requests, also before a login. The proxy turns
+//! this error into that for an unknown command. Inside `MULTI`, the error comes with `EXEC`.
 
 use std::sync::Arc;
 
@@ -21,7 +21,11 @@ pub(super) struct HiddenCommands {
 
 impl HiddenCommands {
     pub(super) fn new(names: Arc<[String]>, direction: Direction) -> Self {
-        Self { names, direction, incomplete: Vec::new() }
+        Self {
+            names,
+            direction,
+            incomplete: Vec::new(),
+        }
     }
 
     /// Takes data from the source, and returns what the sink gets now.
@@ -40,8 +44,11 @@ impl HiddenCommands {
 
     /// All complete commands after the replacement, and their length before it.
     fn requests(&self) -> (Vec<u8>, usize) {
-        let is_hidden =
-            |name: &[u8]| self.names.iter().any(|hidden| name.eq_ignore_ascii_case(hidden.as_bytes()));
+        let is_hidden = |name: &[u8]| {
+            self.names
+                .iter()
+                .any(|hidden| name.eq_ignore_ascii_case(hidden.as_bytes()))
+        };
         let (mut passed, mut length) = (Vec::new(), 0);
         let mut input = self.incomplete.as_slice();
         while let Ok(command) = resp::read_command(&mut input) {
@@ -56,7 +63,11 @@ impl HiddenCommands {
 
     /// All complete lines after the replacement, and their length before it.
     fn replies(&self) -> (Vec<u8>, usize) {
-        let length = self.incomplete.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let length = self
+            .incomplete
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |end| end + 1);
         let refusal = [&b"-ERR Syntax error in HELLO option '"[..], MARK].concat();
         let mut passed = Vec::new();
         for line in self.incomplete[..length].split_inclusive(|byte| *byte == b'\n') {

@@ -37,7 +37,13 @@ impl Lane {
     }
 
     /// Reads from `source`, and writes what is due to `sink`. Never blocks.
-    pub(super) fn pump(&mut self, source: &TcpStream, sink: &TcpStream, mode: Mode, now: Instant) -> Next {
+    pub(super) fn pump(
+        &mut self,
+        source: &TcpStream,
+        sink: &TcpStream,
+        mode: Mode,
+        now: Instant,
+    ) -> Next {
         let drained = self.read(source, now);
         match self.deliver(sink, mode, now) {
             Next::Event | Next::At(_) if !drained => Next::At(now),
@@ -96,7 +102,11 @@ impl Lane {
             }
             self.in_flight.pop_front();
         }
-        if self.end_is_delivered { Next::Over } else { Next::Event }
+        if self.end_is_delivered {
+            Next::Over
+        } else {
+            Next::Event
+        }
     }
 }
 
@@ -122,8 +132,8 @@ fn write_all_of(bytes: &mut Vec<u8>, mut sink: &TcpStream) -> bool {
             // macOS says this while the sink is still connecting.
             Err(error) if error.kind() == ErrorKind::NotConnected => return false,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            // The sink is closed. The opposite lane reports that, because it reads from the sink. Drops the
-            // bytes.
+            // The sink is closed. The opposite lane reports that, because it reads from the sink.
+            // Drops the bytes.
             Err(_) => bytes.clear(),
         }
     }

@@ -24,7 +24,8 @@ impl Mode {
             | (Self::DropRequests, Direction::Requests, piece)
             | (Self::DropReplies, Direction::Replies, piece) => match piece {
                 Piece::Bytes(_) => Fate::Dropped,
-                // Keeps the end. Without it, the connection would stay open after the mode changes back.
+                // Keeps the end. Without it, the connection would stay open after the mode changes
+                // back.
                 Piece::End | Piece::Reset => Fate::Kept,
             },
             (Self::ResetOnRequest, Direction::Requests, Piece::Bytes(_)) => Fate::Fatal,

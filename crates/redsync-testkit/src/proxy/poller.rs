@@ -10,8 +10,8 @@ use mio::{Events, Interest, Poll, Registry, Token, Waker};
 
 /// An edge-triggered epoll or kqueue.
 ///
-/// It does not report which socket is ready. After each wait, the caller reads and writes all sockets until
-/// they would block. The kernel removes closed sockets.
+/// It does not report which socket is ready. After each wait, the caller reads and writes all
+/// sockets until they would block. The kernel removes closed sockets.
 #[derive(Debug)]
 pub(super) struct Poller {
     /// Only the proxy's thread locks it.
@@ -24,21 +24,34 @@ impl Poller {
     pub(super) fn new() -> Self {
         let create = || -> io::Result<Self> {
             let poll = Poll::new()?;
-            let (registry, waker) = (poll.registry().try_clone()?, Waker::new(poll.registry(), ANY)?);
-            Ok(Self { poll: Mutex::new(poll), registry, waker })
+            let (registry, waker) = (
+                poll.registry().try_clone()?,
+                Waker::new(poll.registry(), ANY)?,
+            );
+            Ok(Self {
+                poll: Mutex::new(poll),
+                registry,
+                waker,
+            })
         };
         create().unwrap_or_else(|error| panic!("cannot make a poller for the proxy: {error}"))
     }
 
     pub(super) fn watch(&self, source: &impl AsRawFd) {
         self.registry
-            .register(&mut SourceFd(&source.as_raw_fd()), ANY, Interest::READABLE | Interest::WRITABLE)
+            .register(
+                &mut SourceFd(&source.as_raw_fd()),
+                ANY,
+                Interest::READABLE | Interest::WRITABLE,
+            )
             .unwrap_or_else(|error| panic!("the proxy cannot watch a socket: {error}"));
     }
 
     /// Ends the current wait, or else the next one.
     pub(super) fn wake(&self) {
-        self.waker.wake().unwrap_or_else(|error| panic!("cannot wake the proxy: {error}"));
+        self.waker
+            .wake()
+            .unwrap_or_else(|error| panic!("cannot wake the proxy: {error}"));
     }
 
     /// Waits until a socket is ready, a wake-up or the deadline. May return early.
@@ -46,8 +59,15 @@ impl Poller {
         let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         // The next wait returns the events that do not fit.
         let mut events = Events::with_capacity(16);
-        match self.poll.lock().unwrap_or_else(PoisonError::into_inner).poll(&mut events, timeout) {
-            Err(error) if error.kind() != ErrorKind::Interrupted => panic!("the proxy cannot wait: {error}"),
+        match self
+            .poll
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .poll(&mut events, timeout)
+        {
+            Err(error) if error.kind() != ErrorKind::Interrupted => {
+                panic!("the proxy cannot wait: {error}")
+            }
             _ => {}
         }
     }

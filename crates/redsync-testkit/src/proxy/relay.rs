@@ -47,24 +47,25 @@ impl Relay {
         relay
     }
 
-    /// Accepts new clients and forwards data. Never blocks. Returns when to call it again, even if no socket
-    /// becomes ready before.
+    /// Accepts new clients and forwards data. Never blocks. Returns when to call it again, even if
+    /// no socket becomes ready before.
     pub(super) fn pump(&mut self) -> Option<Instant> {
         let now = Instant::now();
         self.accept();
         let mut next: Option<Instant> = None;
-        self.connections.retain_mut(|connection| match connection.pump(now) {
-            Next::Event => true,
-            Next::At(time) => {
-                next = Some(next.map_or(time, |earliest| earliest.min(time)));
-                true
-            }
-            Next::Over => false,
-            Next::Reset => {
-                connection.reset();
-                false
-            }
-        });
+        self.connections
+            .retain_mut(|connection| match connection.pump(now) {
+                Next::Event => true,
+                Next::At(time) => {
+                    next = Some(next.map_or(time, |earliest| earliest.min(time)));
+                    true
+                }
+                Next::Over => false,
+                Next::Reset => {
+                    connection.reset();
+                    false
+                }
+            });
         next
     }
 
@@ -122,7 +123,10 @@ impl Relay {
     }
 
     pub(super) fn held_by_clients(&self) -> usize {
-        self.connections.iter().filter(|connection| connection.is_held_by_client()).count()
+        self.connections
+            .iter()
+            .filter(|connection| connection.is_held_by_client())
+            .count()
     }
 
     fn listen(&mut self) {
@@ -141,8 +145,13 @@ impl Relay {
                     self.accepted += 1;
                     match self.new_connections {
                         NewConnections::Accept(mode) => {
-                            let connection =
-                                Connection::open(client, self.upstream, mode, &self.hidden, &self.poller);
+                            let connection = Connection::open(
+                                client,
+                                self.upstream,
+                                mode,
+                                &self.hidden,
+                                &self.poller,
+                            );
                             self.connections.push(connection);
                         }
                         NewConnections::Reset => reset(&client),

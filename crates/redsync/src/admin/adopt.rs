@@ -1,4 +1,5 @@
-//! Taking over a lock that another process has acquired, by its lease alone. `Mutex::adopt` does the work.
+//! Taking over a lock that another process has acquired, by its lease alone. `Mutex::adopt` does
+//! the work.
 
 use crate::error::Error;
 use crate::lock::guard::Guard;
@@ -7,8 +8,8 @@ use crate::redsync::Redsync;
 
 /// # Taking over a held lock
 impl Redsync {
-    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default options; see
-    /// [`Mutex::adopt`](crate::Mutex::adopt).
+    /// Takes over a held lock by its [`Lease`], with the lease's expiry and the client's default
+    /// options; see [`Mutex::adopt`](crate::Mutex::adopt).
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! An operator's actions on another client's lock: requesting its release, and forcing it.
 //!
-//! A forced unlock sends ordinary requests with the holder's own token, so nothing changes if that token has
-//! lost the lock. First an extension raises each node's fence counter. Then a release hands the lock to the
-//! first waiter.
+//! A forced unlock sends ordinary requests with the holder's own token, so nothing changes if that
+//! token has lost the lock. First an extension raises each node's fence counter. Then a release
+//! hands the lock to the first waiter.
 
 use std::time::Duration;
 
@@ -18,19 +18,19 @@ use crate::protocol::{Expiry, Fence, InvalidOption, Proposal, Token};
 
 /// # Ending another client's lock
 impl Mutex {
-    /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the lock.
-    /// `reason` is for people: up to 256 bytes without control characters, or empty. If readers hold the
-    /// lock, the request goes to all current [readers](Inspection::readers).
+    /// Asks `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, to release the
+    /// lock. `reason` is for people: up to 256 bytes without control characters, or empty. If
+    /// readers hold the lock, the request goes to all current [readers](Inspection::readers).
     ///
-    /// A holder that awaits [`Guard::release_requested`](crate::Guard::release_requested) receives the
-    /// request within about a second, and decides what to do. Other holders and other libraries never see it.
-    /// The request lasts a minute. A second request in that time changes nothing and returns false; the
-    /// holder receives the first reason.
+    /// A holder that awaits [`Guard::release_requested`](crate::Guard::release_requested) receives
+    /// the request within about a second, and decides what to do. Other holders and other libraries
+    /// never see it. The request lasts a minute. A second request in that time changes nothing and
+    /// returns false; the holder receives the first reason.
     ///
     /// # Errors
     ///
-    /// * [`Error::InvalidOption`] for a wrong reason, or if the lock's name is too long to derive the
-    ///   request's name from it.
+    /// * [`Error::InvalidOption`] for a wrong reason, or if the lock's name is too long to derive
+    ///   the request's name from it.
     /// * [`Error::NoQuorum`] if no majority of nodes took the request.
     ///
     /// # Cancel safety
@@ -46,7 +46,10 @@ impl Mutex {
         for holder in holders {
             let name = name_of_request(&lock, holder.token())?;
             let request = self.redsync.mutex(name);
-            let mut options = LockOptions::new().expiry(REQUEST_EXPIRY).renew(false).restart_guard(false);
+            let mut options = LockOptions::new()
+                .expiry(REQUEST_EXPIRY)
+                .renew(false)
+                .restart_guard(false);
             options.owner.clone_from(&self.options.owner);
             options.payload = Some(reason.to_owned()).filter(|reason| !reason.is_empty());
             let stored = request.with(options).try_lock().await?;
@@ -56,27 +59,29 @@ impl Mutex {
         Ok(is_new)
     }
 
-    /// Ends the lease of `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it, and hands
-    /// the lock to the first waiter. Does nothing if another client holds the lock by now.
+    /// Ends the lease of `holder`, as [`Redsync::inspect`](crate::Redsync::inspect) returned it,
+    /// and hands the lock to the first waiter. Does nothing if another client holds the lock by
+    /// now.
     ///
-    /// Use this for a holder that hangs or was forgotten. **The holder continues to work** until its next
-    /// renewal fails, at most a third of its expiry later. Until then, two clients may work at once. A holder
-    /// that does not renew its lock notices nothing.
+    /// Use this for a holder that hangs or was forgotten. **The holder continues to work** until
+    /// its next renewal fails, at most a third of its expiry later. Until then, two clients may
+    /// work at once. A holder that does not renew its lock notices nothing.
     ///
-    /// Returns a fence if the nodes keep a counter. Once a resource has seen this number or a larger one, it
-    /// refuses the former holder. Later holders have larger fences; a holder that acquires the lock at this
-    /// very moment may have exactly this number. Returns `None` if no client has requested a fence yet, or if
-    /// the counter is at its maximum.
+    /// Returns a fence if the nodes keep a counter. Once a resource has seen this number or a
+    /// larger one, it refuses the former holder. Later holders have larger fences; a holder that
+    /// acquires the lock at this very moment may have exactly this number. Returns `None` if no
+    /// client has requested a fence yet, or if the counter is at its maximum.
     ///
-    /// The holder may use another library. Its key is released like any other, even without an expiry.
+    /// The holder may use another library. Its key is released like any other, even without an
+    /// expiry.
     ///
-    /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up to 100.
-    /// Readers that come later keep the lock.
+    /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up
+    /// to 100. Readers that come later keep the lock.
     ///
     /// # Errors
     ///
-    /// * [`Error::InvalidOption`] if the holder's token cannot be sent: it is not valid UTF-8 or longer than
-    ///   [`Token::MAX_BYTES`].
+    /// * [`Error::InvalidOption`] if the holder's token cannot be sent: it is not valid UTF-8 or
+    ///   longer than [`Token::MAX_BYTES`].
     /// * [`Error::Taken`] or [`Error::AlreadyExpired`] if the holder no longer holds the lock.
     /// * [`Error::NoQuorum`] if no majority of nodes confirmed the release.
     ///
@@ -91,7 +96,9 @@ impl Mutex {
         }
         let inspection = self.redsync.inspect(&name).await?;
         let counters = inspection.nodes().iter().filter_map(|report| report.fence);
-        let stale_from = counters.max().and_then(|highest| Fence::new(highest.as_u64() + 1).ok());
+        let stale_from = counters
+            .max()
+            .and_then(|highest| Fence::new(highest.as_u64() + 1).ok());
         if !is_readers(holder) {
             self.end_lease(holder, &inspection, stale_from).await?;
             return Ok(stale_from);
@@ -114,12 +121,21 @@ impl Mutex {
         stale_from: Option<Fence>,
     ) -> Result<(), Error> {
         let (settings, token) = (self.settings_without_lease()?, sendable_token(holder)?);
-        // The extension only raises the counter. It must not shorten the lease, because the release may fail.
+        // The extension only raises the counter. It must not shorten the lease, because the release
+        // may fail.
         let nodes = inspection.nodes().iter();
-        let leases =
-            nodes.flat_map(|report| report.answer.as_ref().ok().into_iter().flatten().chain(&report.readers));
-        let left =
-            leases.filter(|lease| lease.token() == token.as_str()).map(|lease| match lease.time_left() {
+        let leases = nodes.flat_map(|report| {
+            report
+                .answer
+                .as_ref()
+                .ok()
+                .into_iter()
+                .flatten()
+                .chain(&report.readers)
+        });
+        let left = leases
+            .filter(|lease| lease.token() == token.as_str())
+            .map(|lease| match lease.time_left() {
                 TimeLeft::For(left) => left,
                 TimeLeft::Forever | TimeLeft::Unknown => Duration::ZERO,
             });
@@ -150,7 +166,8 @@ fn is_readers(holder: &Holder) -> bool {
 /// Returns the holder's token. Fails if the client replaced invalid bytes when it read the token.
 fn sendable_token(holder: &Holder) -> Result<Token, InvalidOption> {
     if holder.token().contains(char::REPLACEMENT_CHARACTER) {
-        let reason = "the holder's token is not valid UTF-8 and cannot be sent; delete the key by hand";
+        let reason =
+            "the holder's token is not valid UTF-8 and cannot be sent; delete the key by hand";
         return Err(InvalidOption::new("token", reason));
     }
     Token::from_text(holder.token())

@@ -1,7 +1,7 @@
 //! The state of one lock, and the health of the nodes.
 //!
-//! `inspect` queries every node and keeps each reply. `Inspection` derives the holder, the readers and the
-//! fence from them by majority.
+//! `inspect` queries every node and keeps each reply. `Inspection` derives the holder, the readers
+//! and the fence from them by majority.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,8 +14,8 @@ use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
 impl Redsync {
-    /// Reads the state of the lock called `name` without taking it: its holder, its waiters, and each node's
-    /// reply.
+    /// Reads the state of the lock called `name` without taking it: its holder, its waiters, and
+    /// each node's reply.
     ///
     /// Waits for every node, up to a second. Failures of nodes are reported in the result.
     ///
@@ -36,7 +36,10 @@ impl Redsync {
                 let name = name.clone();
                 async move {
                     let snapshot = node.inspect(&name).await?;
-                    Ok((snapshot, node.uptime(&name).await.unwrap_or(Uptime::Unknown)))
+                    Ok((
+                        snapshot,
+                        node.uptime(&name).await.unwrap_or(Uptime::Unknown),
+                    ))
                 }
             })
             .await;
@@ -45,18 +48,40 @@ impl Redsync {
                 Ok((snapshot, uptime)) => (snapshot, uptime, None),
                 Err(error) => (Look::new(None, Vec::new(), 0), Uptime::Unknown, Some(error)),
             };
-            let Look { holder, readers, queue, waiting, fence, micros: _ } = snapshot;
-            let (answer, max_expiry) = (error.map_or(Ok(holder), Err), self.engine.defaults.max_expiry);
-            NodeReport { node: node.to_string(), answer, readers, queue, waiting, fence, uptime, max_expiry }
+            let Look {
+                holder,
+                readers,
+                queue,
+                waiting,
+                fence,
+                micros: _,
+            } = snapshot;
+            let (answer, max_expiry) = (
+                error.map_or(Ok(holder), Err),
+                self.engine.defaults.max_expiry,
+            );
+            NodeReport {
+                node: node.to_string(),
+                answer,
+                readers,
+                queue,
+                waiting,
+                fence,
+                uptime,
+                max_expiry,
+            }
         });
-        Ok(Inspection { quorum: self.engine.quorum, nodes: reports.collect() })
+        Ok(Inspection {
+            quorum: self.engine.quorum,
+            nodes: reports.collect(),
+        })
     }
 
-    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that evicts keys
-    /// forgets leases.
+    /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that
+    /// evicts keys forgets leases.
     ///
-    /// The event `node is unfit to hold locks` reports the same each time a connection is made. Nodes that do
-    /// not answer within a second are left out.
+    /// The event `node is unfit to hold locks` reports the same each time a connection is made.
+    /// Nodes that do not answer within a second are left out.
     ///
     /// # Errors
     ///
@@ -69,23 +94,33 @@ impl Redsync {
         Ok(self.health().await?.0)
     }
 
-    /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered. For the
-    /// command.
+    /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered.
+    /// For the command.
     #[doc(hidden)]
     pub async fn health(&self) -> Result<(Vec<HealthWarning>, bool), Error> {
         self.engine.begin_call()?;
         self.engine.connect(None).await;
-        let answers = self.query_all(|node| async move { node.health_warnings().await }).await;
+        let answers = self
+            .query_all(|node| async move { node.health_warnings().await })
+            .await;
         let is_complete = answers.iter().all(Result::is_ok);
-        let warnings = self.engine.nodes.iter().zip(answers).flat_map(|(node, answer)| {
-            let named = move |warning| HealthWarning { node: node.to_string(), warning };
-            answer.unwrap_or_default().into_iter().map(named)
-        });
+        let warnings = self
+            .engine
+            .nodes
+            .iter()
+            .zip(answers)
+            .flat_map(|(node, answer)| {
+                let named = move |warning| HealthWarning {
+                    node: node.to_string(),
+                    warning,
+                };
+                answer.unwrap_or_default().into_iter().map(named)
+            });
         Ok((warnings.collect(), is_complete))
     }
 
-    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set that option
-    /// themselves.
+    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set
+    /// that option themselves.
     pub fn has_restart_guard(&self) -> bool {
         self.engine.defaults.restart_guard == Some(true)
     }
@@ -112,8 +147,8 @@ pub struct NodeReport {
     pub queue: Vec<QueueEntry>,
     /// How many clients wait there in all.
     pub waiting: u64,
-    /// The counter of the lock's [fences](crate::Fence) there, if it has one. It is at least the holder's
-    /// fence.
+    /// The counter of the lock's [fences](crate::Fence) there, if it has one. It is at least the
+    /// holder's fence.
     pub fence: Option<Fence>,
     /// For how long the node has certainly not lost any lease that it granted.
     pub uptime: Uptime,
@@ -122,11 +157,12 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// How long until the node votes on locks with this expiry. `None` if it votes now. For a lock that may
-    /// stay closed for longer, as with [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
+    /// How long until the node votes on locks with this expiry. `None` if it votes now. For a lock
+    /// that may stay closed for longer, as with [`hold_at_least`](crate::Mutex::hold_at_least),
+    /// pass that time.
     ///
-    /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the default drift
-    /// factor.
+    /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the
+    /// default drift factor.
     pub fn withheld_for(&self, expiry: Duration) -> Option<Duration> {
         let expiry = self.max_expiry.max(Expiry::new(expiry).ok())?;
         let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).ok()?);
@@ -158,16 +194,16 @@ pub enum LockState {
     Free,
     /// One token has the lease on a majority of nodes.
     Held(Holder),
-    /// No token has a majority, but too many nodes are taken to call the lock free. Clients are trying to
-    /// acquire it, or leases have expired on some nodes only.
+    /// No token has a majority, but too many nodes are taken to call the lock free. Clients are
+    /// trying to acquire it, or leases have expired on some nodes only.
     Contended,
     /// Too few nodes answered to decide.
     Unknown,
 }
 
 impl LockState {
-    /// The state of a lock, from the holder that each node reported. `answers` has no entry for a node that
-    /// failed.
+    /// The state of a lock, from the holder that each node reported. `answers` has no entry for a
+    /// node that failed.
     pub(crate) fn of(quorum: Quorum, answers: &[Option<&Holder>]) -> Self {
         let mut leases: HashMap<&str, Vec<&Holder>> = HashMap::new();
         let mut free = 0;
@@ -178,7 +214,10 @@ impl LockState {
             }
         }
         let majority = quorum.majority();
-        if let Some(holder) = leases.into_values().find_map(|leases| held_by(quorum, &leases)) {
+        if let Some(holder) = leases
+            .into_values()
+            .find_map(|leases| held_by(quorum, &leases))
+        {
             return Self::Held(holder);
         }
         match () {
@@ -197,30 +236,44 @@ impl Inspection {
 
     /// Whether the lock is held, by majority.
     pub fn state(&self) -> LockState {
-        let answers = self.nodes.iter().filter_map(|node| node.answer.as_ref().ok());
-        LockState::of(self.quorum, &answers.map(Option::as_ref).collect::<Vec<_>>())
+        let answers = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.answer.as_ref().ok());
+        LockState::of(
+            self.quorum,
+            &answers.map(Option::as_ref).collect::<Vec<_>>(),
+        )
     }
 
-    /// The readers that hold the lock by majority, if there are any. At most 100 readers of each node count.
+    /// The readers that hold the lock by majority, if there are any. At most 100 readers of each
+    /// node count.
     pub fn readers(&self) -> Vec<Holder> {
         let mut leases: Vec<&Holder> = self.nodes.iter().flat_map(|node| &node.readers).collect();
         leases.sort_by_key(|reader| reader.token());
         let of_one = leases.chunk_by(|one, other| one.token() == other.token());
-        of_one.filter_map(|leases| held_by(self.quorum, leases)).collect()
+        of_one
+            .filter_map(|leases| held_by(self.quorum, leases))
+            .collect()
     }
 
-    /// The lock's latest fence, if one token holds the lock and a majority of nodes has both its lease and
-    /// the same counter. If the holder has a fence, it is this one.
+    /// The lock's latest fence, if one token holds the lock and a majority of nodes has both its
+    /// lease and the same counter. If the holder has a fence, it is this one.
     pub fn fence(&self) -> Option<Fence> {
         let holder = self.holder()?;
         // Failed attempts may have raised the counters of other nodes.
-        let has_it =
-            |node: &&NodeReport| matches!(&node.answer, Ok(Some(lease)) if lease.token() == holder.token());
-        agreed_fence(self.quorum, self.nodes.iter().filter(has_it).filter_map(|node| node.fence))
+        let has_it = |node: &&NodeReport| matches!(&node.answer, Ok(Some(lease)) if lease.token() == holder.token());
+        agreed_fence(
+            self.quorum,
+            self.nodes
+                .iter()
+                .filter(has_it)
+                .filter_map(|node| node.fence),
+        )
     }
 
-    /// The first 100 waiters, the next one first. Clients queue on every node, and this is the longest of
-    /// those queues.
+    /// The first 100 waiters, the next one first. Clients queue on every node, and this is the
+    /// longest of those queues.
     pub fn queue(&self) -> &[QueueEntry] {
         self.longest().map_or(&[], |node| &node.queue)
     }
@@ -237,7 +290,10 @@ impl Inspection {
     /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
     /// [`Error::remedy`](crate::Error::remedy).
     pub fn remedy(&self) -> Option<Remedy> {
-        let failures = self.nodes.iter().filter_map(|node| node.answer.as_ref().err());
+        let failures = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.answer.as_ref().err());
         Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum)
     }
 
@@ -253,20 +309,25 @@ impl Inspection {
 /// The value that a majority of the nodes' `counters` has.
 pub(super) fn agreed_fence(quorum: Quorum, counters: impl Iterator<Item = Fence>) -> Option<Fence> {
     let counters: Vec<Fence> = counters.collect();
-    let agree = |fence: &&Fence| counters.iter().filter(|other| other == fence).count() >= quorum.majority();
+    let agree = |fence: &&Fence| {
+        counters.iter().filter(|other| other == fence).count() >= quorum.majority()
+    };
     counters.iter().find(agree).copied()
 }
 
-/// The holder of `leases`, which all have one token, if they are a majority of M nodes. Its time left is that
-/// of the M-th longest lease, because the majority ends with that one.
+/// The holder of `leases`, which all have one token, if they are a majority of M nodes. Its time
+/// left is that of the M-th longest lease, because the majority ends with that one.
 fn held_by(quorum: Quorum, leases: &[&Holder]) -> Option<Holder> {
     let mut left: Vec<TimeLeft> = leases.iter().map(|holder| holder.time_left()).collect();
     left.sort_by_key(|left| std::cmp::Reverse(sort_key(*left)));
-    Some(Holder::new(leases.first()?.token(), *left.get(quorum.majority() - 1)?))
+    Some(Holder::new(
+        leases.first()?.token(),
+        *left.get(quorum.majority() - 1)?,
+    ))
 }
 
-/// Orders leases by their time left. An unknown time counts as zero, because that lease may end at any
-/// moment.
+/// Orders leases by their time left. An unknown time counts as zero, because that lease may end at
+/// any moment.
 fn sort_key(left: TimeLeft) -> u128 {
     match left {
         TimeLeft::Forever => u128::MAX,
@@ -288,7 +349,11 @@ mod tests {
             )
         };
         for (nodes, counters) in [(1, &[5][..]), (3, &[5, 5]), (3, &[9, 5, 5])] {
-            assert_eq!(agreed(nodes, counters), Some(Fence::new(5).unwrap()), "{counters:?} of {nodes}");
+            assert_eq!(
+                agreed(nodes, counters),
+                Some(Fence::new(5).unwrap()),
+                "{counters:?} of {nodes}"
+            );
         }
         for (nodes, counters) in [(3, &[5, 6][..]), (3, &[5]), (4, &[5, 5]), (3, &[])] {
             assert_eq!(agreed(nodes, counters), None, "{counters:?} of {nodes}");
@@ -297,8 +362,8 @@ mod tests {
 
     fn state(answers: &[Option<(&str, u64)>]) -> LockState {
         let nodes = answers.iter().map(|answer| {
-            let holder =
-                answer.map(|(token, secs)| Holder::new(token, TimeLeft::For(Duration::from_secs(secs))));
+            let holder = answer
+                .map(|(token, secs)| Holder::new(token, TimeLeft::For(Duration::from_secs(secs))));
             NodeReport {
                 node: "node".into(),
                 answer: Ok(holder),
@@ -310,19 +375,29 @@ mod tests {
                 max_expiry: None,
             }
         });
-        Inspection { quorum: Quorum::of(answers.len()).unwrap(), nodes: nodes.collect() }.state()
+        Inspection {
+            quorum: Quorum::of(answers.len()).unwrap(),
+            nodes: nodes.collect(),
+        }
+        .state()
     }
 
     #[test]
     fn held_means_that_one_token_has_a_majority_for_as_long_as_the_mth_longest_lease() {
         let held = state(&[Some(("a", 9)), Some(("a", 5)), Some(("a", 7))]);
-        assert_eq!(held, LockState::Held(Holder::new("a", TimeLeft::For(Duration::from_secs(7)))));
+        assert_eq!(
+            held,
+            LockState::Held(Holder::new("a", TimeLeft::For(Duration::from_secs(7))))
+        );
     }
 
     #[test]
     fn a_minority_of_leases_is_not_held() {
         assert_eq!(state(&[Some(("a", 9)), None, None]), LockState::Free);
-        assert_eq!(state(&[Some(("a", 9)), Some(("b", 9)), None]), LockState::Contended);
+        assert_eq!(
+            state(&[Some(("a", 9)), Some(("b", 9)), None]),
+            LockState::Contended
+        );
         assert_eq!(state(&[Some(("a", 9)), None]), LockState::Contended);
     }
 }

@@ -1,7 +1,7 @@
 //! Derives the state of a scheduled job from its run record, its notes and its lock (protocol §12).
 //!
-//! Any note may be missing, and older versions write none. The clocks of machines differ, so attempts are
-//! ordered by their scheduled times, and then by the record and the last start.
+//! Any note may be missing, and older versions write none. The clocks of machines differ, so
+//! attempts are ordered by their scheduled times, and then by the record and the last start.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::node::Holder;
 use crate::primitives::once::notes::{Note, attempt_id};
 use crate::protocol::{LockName, ScheduledTime};
 
-/// What the nodes know about a job with a schedule: the result of [`Redsync::job`](crate::Redsync::job).
+/// What the nodes know about a job with a schedule: the result of
+/// [`Redsync::job`](crate::Redsync::job).
 ///
 /// Points in time count from 1970.
 #[derive(Clone, Debug)]
@@ -21,8 +22,9 @@ pub struct Job {
     pub schedule: Option<String>,
     /// The first scheduled time that has not started.
     pub next: Duration,
-    /// The first scheduled time since the last success. It stands still while the job fails, hangs or is not
-    /// called, so one alert on it covers all three. Zero if the job has failed and never succeeded.
+    /// The first scheduled time since the last success. It stands still while the job fails, hangs
+    /// or is not called, so one alert on it covers all three. Zero if the job has failed and never
+    /// succeeded.
     pub due: Duration,
     /// Who holds the job's lock.
     pub running: Option<Holder>,
@@ -38,7 +40,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Returns the job's state when it was read, if a run may start as late as `grace` after its time.
+    /// Returns the job's state when it was read, if a run may start as late as `grace` after its
+    /// time.
     ///
     /// Runs never overlap, so `grace` must be longer than the longest run, plus any random delay.
     pub fn state(&self, grace: Duration) -> JobState {
@@ -96,8 +99,8 @@ pub enum JobOutcome {
     Failed,
     /// It started, and then its lock ended without an outcome. Its process was probably killed.
     Crashed,
-    /// Only its run record exists, as from a version before 0.1.4. A job that runs at most once may have
-    /// failed.
+    /// Only its run record exists, as from a version before 0.1.4. A job that runs at most once may
+    /// have failed.
     Unknown,
 }
 
@@ -125,8 +128,8 @@ impl JobNotes {
         let open_failure = failure.filter(|failure| !self.has_succeeded_after(failure));
 
         let mut with_schedule = [&self.planned, &self.started].into_iter().flatten();
-        let with_schedule =
-            with_schedule.find(|note| note.time.schedule == plan.time.schedule && note.text().is_some());
+        let with_schedule = with_schedule
+            .find(|note| note.time.schedule == plan.time.schedule && note.text().is_some());
 
         let mut job = Job {
             name: self.name.clone(),
@@ -143,12 +146,23 @@ impl JobNotes {
 
         if let Some(start) = self.crashed_start() {
             let reason = Some("it ended without an outcome".to_owned());
-            job.last_failure = Some(JobAttempt { reason, ..attempt(start, JobOutcome::Crashed) });
+            job.last_failure = Some(JobAttempt {
+                reason,
+                ..attempt(start, JobOutcome::Crashed)
+            });
         }
-        if let Some(record) = self.record.as_ref().filter(|record| is_in_future(record, self.now)) {
+        if let Some(record) = self
+            .record
+            .as_ref()
+            .filter(|record| is_in_future(record, self.now))
+        {
             // All calls fail until that time, and none of them leaves a note.
-            let reason = Some("its run record is for a future time, so a clock is or was wrong".to_owned());
-            job.last_failure = Some(JobAttempt { reason, ..attempt(record, JobOutcome::Failed) });
+            let reason =
+                Some("its run record is for a future time, so a clock is or was wrong".to_owned());
+            job.last_failure = Some(JobAttempt {
+                reason,
+                ..attempt(record, JobOutcome::Failed)
+            });
             job.is_failing = true;
             job.due = Duration::ZERO;
         }
@@ -157,31 +171,51 @@ impl JobNotes {
 
     /// The start of an attempt that has neither an outcome nor the lock.
     pub(super) fn crashed_start(&self) -> Option<&Note> {
-        let running = self.holder.as_ref().map(|holder| attempt_id(holder.token()));
-        self.unfinished_start().filter(|start| start.attempt() != running)
+        let running = self
+            .holder
+            .as_ref()
+            .map(|holder| attempt_id(holder.token()));
+        self.unfinished_start()
+            .filter(|start| start.attempt() != running)
     }
 
-    /// The time and the words of a `Planned` note that takes the job off the list until it next starts.
+    /// The time and the words of a `Planned` note that takes the job off the list until it next
+    /// starts.
     pub(super) fn tombstone(&self) -> Option<(ScheduledTime, String)> {
         let mut time = self.last_attempt().or(self.planned.as_ref())?.time;
         // The note must outlast all others.
-        let all = [&self.record, &self.planned, &self.started, &self.succeeded, &self.failed];
-        time.until = all.into_iter().flatten().map(|note| note.time.until).max()?;
+        let all = [
+            &self.record,
+            &self.planned,
+            &self.started,
+            &self.succeeded,
+            &self.failed,
+        ];
+        time.until = all
+            .into_iter()
+            .flatten()
+            .map(|note| note.time.until)
+            .max()?;
 
         Some((time, format!("forgotten={}", self.last_attempt_id())))
     }
 
     /// The note with the job's present schedule and its next time.
     fn current_plan(&self) -> Option<&Note> {
-        let Some(planned) = &self.planned else { return self.last_attempt() };
+        let Some(planned) = &self.planned else {
+            return self.last_attempt();
+        };
 
         if let Some(attempt_id) = planned.value::<u32>("forgotten") {
-            let is_new =
-                |last: &&Note| last.time.time > planned.time.time || self.last_attempt_id() != attempt_id;
+            let is_new = |last: &&Note| {
+                last.time.time > planned.time.time || self.last_attempt_id() != attempt_id
+            };
             return self.last_attempt().filter(is_new);
         }
 
-        let Some(last) = self.last_attempt() else { return Some(planned) };
+        let Some(last) = self.last_attempt() else {
+            return Some(planned);
+        };
         let is_plan_newer = if planned.time.schedule == last.time.schedule {
             planned.time.until > last.time.until
         } else {
@@ -193,42 +227,69 @@ impl JobNotes {
     /// A note of the latest time that has started. If there are several, it is the start.
     fn last_attempt(&self) -> Option<&Note> {
         let notes = [&self.record, &self.failed, &self.succeeded, &self.started];
-        notes.into_iter().flatten().max_by_key(|note| note.time.time)
+        notes
+            .into_iter()
+            .flatten()
+            .max_by_key(|note| note.time.time)
     }
 
     fn last_attempt_id(&self) -> u32 {
-        self.started.as_ref().and_then(Note::attempt).unwrap_or_default()
+        self.started
+            .as_ref()
+            .and_then(Note::attempt)
+            .unwrap_or_default()
     }
 
     fn last_success(&self) -> Option<(&Note, JobOutcome)> {
         let noted = self.succeeded.as_ref();
-        let is_later = |record: &&Note| noted.is_none_or(|noted| record.time.time > noted.time.time);
+        let is_later =
+            |record: &&Note| noted.is_none_or(|noted| record.time.time > noted.time.time);
         let Some(record) = self.record_of_success().filter(is_later) else {
             return Some((noted?, JobOutcome::Succeeded));
         };
 
         // Only a start shows that the job is not one that writes its record before the work.
-        let has_start = self.started.as_ref().is_some_and(|start| start.time.time == record.time.time);
-        Some((record, if has_start { JobOutcome::Succeeded } else { JobOutcome::Unknown }))
+        let has_start = self
+            .started
+            .as_ref()
+            .is_some_and(|start| start.time.time == record.time.time);
+        Some((
+            record,
+            if has_start {
+                JobOutcome::Succeeded
+            } else {
+                JobOutcome::Unknown
+            },
+        ))
     }
 
     /// The run record, unless a note says that it was written before the work.
     fn record_of_success(&self) -> Option<&Note> {
-        let record = self.record.as_ref().filter(|record| !is_in_future(record, self.now))?;
+        let record = self
+            .record
+            .as_ref()
+            .filter(|record| !is_in_future(record, self.now))?;
         let mut notes = self.started.iter().chain(&self.failed);
-        let is_early =
-            notes.any(|note| note.time.time >= record.time.time && note.value("at_most_once") == Some(true));
+        let is_early = notes.any(|note| {
+            note.time.time >= record.time.time && note.value("at_most_once") == Some(true)
+        });
         (!is_early).then_some(record)
     }
 
     fn has_succeeded_after(&self, failure: &Note) -> bool {
-        let Some((success, _)) = self.last_success() else { return false };
+        let Some((success, _)) = self.last_success() else {
+            return false;
+        };
         if success.time.time != failure.time.time {
             return success.time.time > failure.time.time;
         }
 
-        // Both were for the same time, so the later one decides. No attempt begins while a record exists.
-        if self.record_of_success().is_some_and(|record| record.time.time == success.time.time) {
+        // Both were for the same time, so the later one decides. No attempt begins while a record
+        // exists.
+        if self
+            .record_of_success()
+            .is_some_and(|record| record.time.time == success.time.time)
+        {
             return true;
         }
         match &self.started {
@@ -242,9 +303,11 @@ impl JobNotes {
     fn unfinished_start(&self) -> Option<&Note> {
         let start = self.started.as_ref()?;
         let mut outcomes = self.succeeded.iter().chain(&self.failed);
-        let has_outcome =
-            outcomes.any(|outcome| outcome.time.time > start.time.time || is_same_attempt(outcome, start));
-        let is_recorded = self.record_of_success().is_some_and(|record| record.time.time >= start.time.time);
+        let has_outcome = outcomes
+            .any(|outcome| outcome.time.time > start.time.time || is_same_attempt(outcome, start));
+        let is_recorded = self
+            .record_of_success()
+            .is_some_and(|record| record.time.time >= start.time.time);
         (!has_outcome && !is_recorded).then_some(start)
     }
 
@@ -262,9 +325,13 @@ impl JobNotes {
             };
         }
 
-        let Some(start) = self.unfinished_start() else { return plan.time.until };
+        let Some(start) = self.unfinished_start() else {
+            return plan.time.until;
+        };
         match success {
-            Some(success) if success.schedule == start.time.schedule => success.until.min(start.time.time),
+            Some(success) if success.schedule == start.time.schedule => {
+                success.until.min(start.time.time)
+            }
             _ => start.time.time,
         }
     }
@@ -272,19 +339,30 @@ impl JobNotes {
     fn late_by(&self, plan: ScheduledTime) -> Duration {
         let late_by = self.now.saturating_sub(Duration::from_secs(plan.until));
 
-        // An older version does not note its start. If it has asked for the lock at the next time, that time
-        // has started, and the one after it is about a gap later.
-        let asked_at = self.holder.as_ref().and_then(Holder::since).map(Duration::from_millis);
-        if asked_at.is_some_and(|at| plan.is_early_for_next(at)) && self.unfinished_start().is_none() {
-            return late_by.saturating_sub(Duration::from_secs(plan.until.saturating_sub(plan.time)));
+        // An older version does not note its start. If it has asked for the lock at the next time,
+        // that time has started, and the one after it is about a gap later.
+        let asked_at = self
+            .holder
+            .as_ref()
+            .and_then(Holder::since)
+            .map(Duration::from_millis);
+        if asked_at.is_some_and(|at| plan.is_early_for_next(at))
+            && self.unfinished_start().is_none()
+        {
+            return late_by
+                .saturating_sub(Duration::from_secs(plan.until.saturating_sub(plan.time)));
         }
         late_by
     }
 
     fn running_for(&self) -> Option<Duration> {
         let holder = self.holder.as_ref()?;
-        // The lock's token has the time at which its holder began to wait. The note has the real start.
-        let start = self.started.as_ref().filter(|start| start.attempt() == Some(attempt_id(holder.token())));
+        // The lock's token has the time at which its holder began to wait. The note has the real
+        // start.
+        let start = self
+            .started
+            .as_ref()
+            .filter(|start| start.attempt() == Some(attempt_id(holder.token())));
         let since = start.map_or(holder, |start| &start.holder).since()?;
         Some(self.now.saturating_sub(Duration::from_millis(since)))
     }

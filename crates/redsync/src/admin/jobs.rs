@@ -1,5 +1,5 @@
-//! Reads what the nodes have about scheduled jobs: for each job its lock, its two run records and its four
-//! notes. [`job_state`](super::job_state) derives the job's state from them.
+//! Reads what the nodes have about scheduled jobs: for each job its lock, its two run records and
+//! its four notes. [`job_state`](super::job_state) derives the job's state from them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::sync::join_all;
 
 /// # Watching scheduled jobs
 impl Redsync {
-    /// Returns the job with a schedule that is called `name`: its next time, and how its last attempts ended.
-    /// `None` if the nodes know no such job.
+    /// Returns the job with a schedule that is called `name`: its next time, and how its last
+    /// attempts ended. `None` if the nodes know no such job.
     ///
-    /// The nodes forget a job when they lose their data, and 30 days after its next time. So a monitor must
-    /// treat `None` as trouble.
+    /// The nodes forget a job when they lose their data, and 30 days after its next time. So a
+    /// monitor must treat `None` as trouble.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -37,8 +37,8 @@ impl Redsync {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// If the last attempt seems to have crashed, the call checks again after a second, because the outcome may
-    /// still be on its way.
+    /// If the last attempt seems to have crashed, the call checks again after a second, because the
+    /// outcome may still be on its way.
     ///
     /// # Errors
     ///
@@ -55,13 +55,13 @@ impl Redsync {
 
     /// Returns the [jobs](Self::job) whose names match `search`, sorted by name.
     ///
-    /// A pattern with wildcards scans the nodes' keys, as [`list`](Self::list) does. A plain name does not, so
-    /// it also works behind a proxy.
+    /// A pattern with wildcards scans the nodes' keys, as [`list`](Self::list) does. A plain name
+    /// does not, so it also works behind a proxy.
     ///
     /// # Errors
     ///
-    /// [`Error::NoQuorum`] if too few nodes answer. [`Error::InvalidOption`] if the jobs have more keys than a
-    /// [`Listing`] holds; each has up to six.
+    /// [`Error::NoQuorum`] if too few nodes answer. [`Error::InvalidOption`] if the jobs have more
+    /// keys than a [`Listing`] holds; each has up to six.
     ///
     /// # Cancel safety
     ///
@@ -73,24 +73,40 @@ impl Redsync {
         }
 
         // The plain start of the pattern narrows the scan.
-        let start = pattern.split(['*', '?', '[', '\\']).next().unwrap_or_default();
-        let listing = self.list(&Search::matching(format!("{start}*:done:at:[01]"))?).await?;
+        let start = pattern
+            .split(['*', '?', '[', '\\'])
+            .next()
+            .unwrap_or_default();
+        let listing = self
+            .list(&Search::matching(format!("{start}*:done:at:[01]"))?)
+            .await?;
         if listing.failures.len() > self.engine.quorum.tolerated() {
-            return Err(self.engine.no_quorum(None, Operation::Inspect, listing.failures));
+            return Err(self
+                .engine
+                .no_quorum(None, Operation::Inspect, listing.failures));
         }
         if listing.is_cut {
-            let reason = format!("its jobs have more than {} keys; use a narrower one", Listing::MOST);
+            let reason = format!(
+                "its jobs have more than {} keys; use a narrower one",
+                Listing::MOST
+            );
             return Err(InvalidOption::new("pattern", reason).into());
         }
 
-        let names = listing.locks.iter().filter_map(|lock| NoteKind::job_of(&lock.name));
+        let names = listing
+            .locks
+            .iter()
+            .filter_map(|lock| NoteKind::job_of(&lock.name));
         let names: BTreeSet<&str> = names.filter(|name| search.pattern.matches(name)).collect();
-        let names: Vec<LockName> = names.into_iter().filter_map(|name| LockName::new(name).ok()).collect();
+        let names: Vec<LockName> = names
+            .into_iter()
+            .filter_map(|name| LockName::new(name).ok())
+            .collect();
         self.read_jobs(&names).await
     }
 
-    /// Takes a retired job off the [list](Self::jobs) until it next starts. Its run record stays, so no time
-    /// becomes due again. Returns false if the job was not on the list.
+    /// Takes a retired job off the [list](Self::jobs) until it next starts. Its run record stays,
+    /// so no time becomes due again. Returns false if the job was not on the list.
     ///
     /// # Errors
     ///
@@ -118,7 +134,10 @@ impl Redsync {
         let mut all = self.read_notes_of(names).await?;
 
         // An outcome is written beside the release of the lock, so a missing one may be on its way.
-        let mut suspects: Vec<_> = all.iter_mut().filter(|notes| notes.crashed_start().is_some()).collect();
+        let mut suspects: Vec<_> = all
+            .iter_mut()
+            .filter(|notes| notes.crashed_start().is_some())
+            .collect();
         if !suspects.is_empty() {
             let clock = &self.engine.clock;
             clock.sleep_until(clock.now() + OUTCOME_DELAY).await;
@@ -126,8 +145,8 @@ impl Redsync {
             let names: Vec<LockName> = suspects.iter().map(|notes| notes.name.clone()).collect();
             for (first, mut second) in suspects.iter_mut().zip(self.read_notes_of(&names).await?) {
                 if second.crashed_start().is_some() {
-                    // A frequent job may be at the end of yet another attempt. Only the first one has had
-                    // time to leave its outcome.
+                    // A frequent job may be at the end of yet another attempt. Only the first one
+                    // has had time to leave its outcome.
                     second.started = first.started.take();
                 }
                 **first = second;
@@ -155,8 +174,8 @@ impl Redsync {
             let name = ScheduledTime::names(job).map(|names| names[index].clone());
             self.read_note(job, name).await
         };
-        // Notes for future times would hide all later ones. A record for such a time counts, because it keeps
-        // the job from running.
+        // Notes for future times would hide all later ones. A record for such a time counts,
+        // because it keeps the job from running.
         let note = async |kind: NoteKind| {
             let note = self.read_note(job, kind.name(job)).await?;
             Ok(note.filter(|note| !is_in_future(note, now)))
@@ -178,8 +197,20 @@ impl Redsync {
             // A node that has the lease may be down or slow.
             LockState::Contended | LockState::Unknown => holders.into_iter().flatten().next(),
         };
-        let record = first_record.into_iter().chain(second_record).max_by_key(|record| record.time.time);
-        Ok(JobNotes { name: job.clone(), now, holder, record, planned, started, succeeded, failed })
+        let record = first_record
+            .into_iter()
+            .chain(second_record)
+            .max_by_key(|record| record.time.time);
+        Ok(JobNotes {
+            name: job.clone(),
+            now,
+            holder,
+            record,
+            planned,
+            started,
+            succeeded,
+            failed,
+        })
     }
 
     /// Returns the latest note of this name on a majority of the nodes.
@@ -189,7 +220,10 @@ impl Redsync {
         name: Result<LockName, InvalidOption>,
     ) -> Result<Option<Note>, Error> {
         // A job whose name leaves no room for a note has none.
-        let Some(name) = name.ok().filter(|name| self.engine.defaults.check_name(name).is_ok()) else {
+        let Some(name) = name
+            .ok()
+            .filter(|name| self.engine.defaults.check_name(name).is_ok())
+        else {
             return Ok(None);
         };
 
@@ -198,8 +232,13 @@ impl Redsync {
         Ok(notes.max_by_key(|note| (note.time.time, note.holder.since())))
     }
 
-    /// Returns what the first majority of the nodes has under `name`. A slow minority delays nothing.
-    async fn read_holders(&self, job: &LockName, name: &LockName) -> Result<Vec<Option<Holder>>, Error> {
+    /// Returns what the first majority of the nodes has under `name`. A slow minority delays
+    /// nothing.
+    async fn read_holders(
+        &self,
+        job: &LockName,
+        name: &LockName,
+    ) -> Result<Vec<Option<Holder>>, Error> {
         let engine = &self.engine;
         engine.connect(Some(name)).await;
 
@@ -210,7 +249,9 @@ impl Redsync {
             match replies.next().await {
                 Some((_, Ok(look))) => holders.push(look.holder),
                 Some((_, Err(error))) => errors.push(error),
-                None => return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors)),
+                None => {
+                    return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors));
+                }
             }
         }
 

@@ -1,7 +1,8 @@
 //! Listing the locks that are held.
 //!
-//! The client scans all nodes concurrently, page by page, and merges the results by majority. Locks change
-//! hands during a scan. So if the nodes disagree on a holder, the client queries that lock again by name.
+//! The client scans all nodes concurrently, page by page, and merges the results by majority. Locks
+//! change hands during a scan. So if the nodes disagree on a holder, the client queries that lock
+//! again by name.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -33,8 +34,8 @@ pub struct Listing {
 pub struct ListedLock {
     /// The lock.
     pub name: LockName,
-    /// Whether the lock is held, by majority. It is [`Free`](LockState::Free) if only a minority of nodes has
-    /// a lease, as during an attempt.
+    /// Whether the lock is held, by majority. It is [`Free`](LockState::Free) if only a minority of
+    /// nodes has a lease, as during an attempt.
     pub state: LockState,
     /// The holder. If there is none, all tokens that have a lease.
     pub holders: Vec<Holder>,
@@ -51,7 +52,10 @@ impl Listing {
     /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
     /// [`Error::remedy`].
     pub fn remedy(&self) -> Option<Remedy> {
-        Remedy::of_too_many(self.failures.iter().filter_map(NodeError::remedy), self.quorum)
+        Remedy::of_too_many(
+            self.failures.iter().filter_map(NodeError::remedy),
+            self.quorum,
+        )
     }
 
     /// The locks that one token holds by majority, with their holders.
@@ -65,11 +69,12 @@ impl Listing {
 
 /// # Listing locks
 impl Redsync {
-    /// Lists the held locks that match `search`, without taking any. A Redis server is read with `SCAN`, in
-    /// small steps.
+    /// Lists the held locks that match `search`, without taking any. A Redis server is read with
+    /// `SCAN`, in small steps.
     ///
-    /// Waits for every node, up to a second for each page of about 1,000 names. The list has every lock that
-    /// is held during the whole call. It leaves out keys that are not locks; see [`Search::and_others`].
+    /// Waits for every node, up to a second for each page of about 1,000 names. The list has every
+    /// lock that is held during the whole call. It leaves out keys that are not locks; see
+    /// [`Search::and_others`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -105,10 +110,15 @@ impl Redsync {
             let (node, clock, search) = (node.clone(), self.engine.clock.clone(), search.clone());
             scans.spawn(async move { (index, scan(&*node, &*clock, &search).await) });
         }
-        let mut votes = Votes { quorum: self.engine.quorum, answered: Vec::new(), by_name: BTreeMap::new() };
+        let mut votes = Votes {
+            quorum: self.engine.quorum,
+            answered: Vec::new(),
+            by_name: BTreeMap::new(),
+        };
         let (mut failures, mut is_cut, mut finished) = (Vec::new(), false, HashSet::new());
         while let Some(done) = scans.join_next().await {
-            // A task that panicked does not return its node's index. The next loop reports that node.
+            // A task that panicked does not return its node's index. The next loop reports that
+            // node.
             let Ok((index, found)) = done else { continue };
             finished.insert(index);
             match found {
@@ -122,11 +132,21 @@ impl Redsync {
                 Err(error) => failures.push((index, error)),
             }
         }
-        for (index, node) in
-            self.engine.nodes.iter().enumerate().filter(|(index, _)| !finished.contains(index))
+        for (index, node) in self
+            .engine
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !finished.contains(index))
         {
             let source = NodeFault::nonsense("it gave no list, but panicked");
-            failures.push((index, NodeError::Failed { node: node.to_string(), source }));
+            failures.push((
+                index,
+                NodeError::Failed {
+                    node: node.to_string(),
+                    source,
+                },
+            ));
         }
         failures.sort_by_key(|(index, _)| *index);
         self.recheck_unclear(&mut votes).await;
@@ -134,7 +154,12 @@ impl Redsync {
         is_cut |= locks.len() > Listing::MOST;
         locks.truncate(Listing::MOST);
         let failures = failures.into_iter().map(|(_, error)| error).collect();
-        Ok(Listing { locks, failures, is_cut, quorum: self.engine.quorum })
+        Ok(Listing {
+            locks,
+            failures,
+            is_cut,
+            quorum: self.engine.quorum,
+        })
     }
 
     /// Queries the locks on which the nodes disagreed once more, by name.
@@ -143,7 +168,9 @@ impl Redsync {
             return;
         }
         for name in votes.unclear(MAX_RECHECKS) {
-            let mut answers = self.engine.look(&name, votes.answered.iter().copied(), Self::QUERY_TIMEOUT);
+            let mut answers =
+                self.engine
+                    .look(&name, votes.answered.iter().copied(), Self::QUERY_TIMEOUT);
             while let Some((index, answer)) = answers.next().await {
                 // If the node fails now, its earlier answer counts.
                 let Ok(snapshot) = answer else { continue };
@@ -162,14 +189,28 @@ impl Redsync {
 }
 
 /// Reads the locks of one node, page by page. The flag is false if the scan stopped early.
-async fn scan(node: &dyn Node, clock: &dyn Clock, search: &Search) -> Result<(Vec<Listed>, bool), NodeError> {
+async fn scan(
+    node: &dyn Node,
+    clock: &dyn Clock,
+    search: &Search,
+) -> Result<(Vec<Listed>, bool), NodeError> {
     let mut locks = Vec::new();
     let mut from = String::new();
     for _ in 0..MAX_PAGES {
-        let page = until(clock, Some(clock.now() + Redsync::QUERY_TIMEOUT), node.list(search, &from))
-            .await
-            .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: Redsync::QUERY_TIMEOUT })?
-            .map_err(|source| NodeError::Failed { node: node.to_string(), source })?;
+        let page = until(
+            clock,
+            Some(clock.now() + Redsync::QUERY_TIMEOUT),
+            node.list(search, &from),
+        )
+        .await
+        .ok_or_else(|| NodeError::Timeout {
+            node: node.to_string(),
+            after: Redsync::QUERY_TIMEOUT,
+        })?
+        .map_err(|source| NodeError::Failed {
+            node: node.to_string(),
+            source,
+        })?;
         locks.extend(page.locks);
         match page.next {
             None => return Ok((locks, true)),
@@ -198,14 +239,21 @@ impl Votes {
     fn add(&mut self, index: usize, lock: Listed) {
         // There may be many names, and most have a vote of each node.
         let nodes = self.quorum.nodes();
-        let on_nodes = self.by_name.entry(lock.name.clone()).or_insert_with(|| Vec::with_capacity(nodes));
+        let on_nodes = self
+            .by_name
+            .entry(lock.name.clone())
+            .or_insert_with(|| Vec::with_capacity(nodes));
         on_nodes.retain(|(other, _)| *other != index);
         on_nodes.push((index, lock));
     }
 
     fn state(&self, on_nodes: &[(usize, Listed)]) -> LockState {
-        let on =
-            |index: &usize| on_nodes.iter().find(|(other, _)| other == index).map(|(_, lock)| &lock.holder);
+        let on = |index: &usize| {
+            on_nodes
+                .iter()
+                .find(|(other, _)| other == index)
+                .map(|(_, lock)| &lock.holder)
+        };
         let answers = self.answered.iter().map(on);
         LockState::of(self.quorum, &answers.collect::<Vec<_>>())
     }
@@ -215,26 +263,44 @@ impl Votes {
         let is_unclear = |(_, on_nodes): &(&LockName, &Vec<(usize, Listed)>)| {
             !matches!(self.state(on_nodes), LockState::Held(_))
         };
-        self.by_name.iter().filter(is_unclear).take(most).map(|(name, _)| name.clone()).collect()
+        self.by_name
+            .iter()
+            .filter(is_unclear)
+            .take(most)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     fn listed_locks(&self) -> impl Iterator<Item = ListedLock> {
-        let held = self.by_name.iter().filter(|(_, on_nodes)| !on_nodes.is_empty());
+        let held = self
+            .by_name
+            .iter()
+            .filter(|(_, on_nodes)| !on_nodes.is_empty());
         held.map(|(name, on_nodes)| {
             let state = self.state(on_nodes);
             let mut leases: Vec<&Listed> = on_nodes.iter().map(|(_, lock)| lock).collect();
             let (holders, fence) = match &state {
                 LockState::Held(holder) => {
-                    // Counts only the nodes with the holder's lease. On the others, the holder may still be
-                    // in the queue.
+                    // Counts only the nodes with the holder's lease. On the others, the holder may
+                    // still be in the queue.
                     leases.retain(|lock| lock.holder.token() == holder.token());
                     let counters = leases.iter().filter_map(|lock| lock.fence);
                     (vec![holder.clone()], agreed_fence(self.quorum, counters))
                 }
                 _ => (distinct(&leases), None),
             };
-            let waiting = leases.iter().map(|lock| lock.waiting).max().unwrap_or_default();
-            ListedLock { name: name.clone(), state, holders, fence, waiting }
+            let waiting = leases
+                .iter()
+                .map(|lock| lock.waiting)
+                .max()
+                .unwrap_or_default();
+            ListedLock {
+                name: name.clone(),
+                state,
+                holders,
+                fence,
+                waiting,
+            }
         })
     }
 }
@@ -243,7 +309,10 @@ impl Votes {
 fn distinct(locks: &[&Listed]) -> Vec<Holder> {
     let mut seen = HashSet::new();
     let holders = locks.iter().map(|lock| &lock.holder);
-    holders.filter(|holder| seen.insert(holder.token())).cloned().collect()
+    holders
+        .filter(|holder| seen.insert(holder.token()))
+        .cloned()
+        .collect()
 }
 
 /// The maximum number of locks to query again, so that many unclear ones do not delay the listing.

@@ -1,7 +1,8 @@
-//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting or
-//! forcing a release.
+//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting
+//! or forcing a release.
 
-// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
+// them.
 pub(crate) mod inspect;
 pub(crate) mod job_state;
 mod jobs;

@@ -32,13 +32,19 @@ impl Redsync {
         name: impl AsRef<str>,
     ) -> Result<Option<SemaphoreInspection>, Error> {
         let name = LockName::new(name)?;
-        let Some(slots) = self.slots_in_use(&name).await? else { return Ok(None) };
+        let Some(slots) = self.slots_in_use(&name).await? else {
+            return Ok(None);
+        };
         self.inspect_slots(&name, slots).await.map(Some)
     }
 
     /// Counts the taken slots of the semaphore `name`. It has `slots`, unless the nodes have
     /// another number.
-    pub(crate) async fn count_taken_slots(&self, name: &LockName, slots: Slots) -> Result<u32, Error> {
+    pub(crate) async fn count_taken_slots(
+        &self,
+        name: &LockName,
+        slots: Slots,
+    ) -> Result<u32, Error> {
         // Permits may outlive the capacity lease, for example if an operator has removed it.
         let slots = self.slots_in_use(name).await?.unwrap_or(slots);
         let inspection = self.inspect_slots(name, slots).await?;
@@ -53,16 +59,25 @@ impl Redsync {
     async fn slots_in_use(&self, name: &LockName) -> Result<Option<Slots>, Error> {
         let capacity = self.inspect(name.slots_mark()?).await?;
         self.require_quorum(name, &capacity)?;
-        Ok(capacity.holder().and_then(|holder| Slots::in_token(holder.token())))
+        Ok(capacity
+            .holder()
+            .and_then(|holder| Slots::in_token(holder.token())))
     }
 
-    async fn inspect_slots(&self, name: &LockName, slots: Slots) -> Result<SemaphoreInspection, Error> {
+    async fn inspect_slots(
+        &self,
+        name: &LockName,
+        slots: Slots,
+    ) -> Result<SemaphoreInspection, Error> {
         let mut inspections = Vec::new();
         for number in 0..slots.number() {
             inspections.push(self.inspect(name.slot(number)?));
         }
 
-        let slots = join_all(inspections).await.into_iter().collect::<Result<_, _>>()?;
+        let slots = join_all(inspections)
+            .await
+            .into_iter()
+            .collect::<Result<_, _>>()?;
         Ok(SemaphoreInspection { slots })
     }
 
@@ -72,8 +87,13 @@ impl Redsync {
             return Ok(());
         }
 
-        let errors = inspection.nodes().iter().filter_map(|node| node.answer.clone().err());
-        Err(self.engine.no_quorum(Some(name.clone()), Operation::Inspect, errors.collect()))
+        let errors = inspection
+            .nodes()
+            .iter()
+            .filter_map(|node| node.answer.clone().err());
+        Err(self
+            .engine
+            .no_quorum(Some(name.clone()), Operation::Inspect, errors.collect()))
     }
 }
 
@@ -92,6 +112,9 @@ impl SemaphoreInspection {
     /// How many slots have a [holder](Inspection::holder). A slot does not count if its
     /// [state](Inspection::state) is contended or unknown.
     pub fn taken(&self) -> u32 {
-        self.slots.iter().map(|slot| u32::from(slot.holder().is_some())).sum()
+        self.slots
+            .iter()
+            .map(|slot| u32::from(slot.holder().is_some()))
+            .sum()
     }
 }

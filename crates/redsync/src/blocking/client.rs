@@ -9,7 +9,8 @@ use crate::redsync::{Builder, Redsync as AsyncRedsync};
 
 /// # Connecting
 impl Redsync {
-    /// Connects to the nodes with these URLs; see [`redsync::Redsync::connect`](crate::Redsync::connect).
+    /// Connects to the nodes with these URLs; see
+    /// [`redsync::Redsync::connect`](crate::Redsync::connect).
     ///
     /// # Errors
     ///
@@ -29,10 +30,14 @@ impl Redsync {
     pub fn build(builder: Builder) -> Result<Self, Error> {
         let redsync = builder.for_another_runtime().build()?;
         let thread = RuntimeThread::start(redsync.clone())?;
-        Ok(Self { redsync, thread: Arc::new(thread) })
+        Ok(Self {
+            redsync,
+            thread: Arc::new(thread),
+        })
     }
 
-    /// Creates a client on `nodes`, without connecting; see [`redsync::Redsync::new`](crate::Redsync::new).
+    /// Creates a client on `nodes`, without connecting; see
+    /// [`redsync::Redsync::new`](crate::Redsync::new).
     ///
     /// # Errors
     ///
@@ -45,7 +50,8 @@ impl Redsync {
     /// [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
     pub fn check_nodes(&self) -> Result<(), Error> {
         let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { redsync.check_nodes().await })
+        self.thread
+            .wait_for(async move { redsync.check_nodes().await })
     }
 }
 
@@ -53,6 +59,9 @@ impl Redsync {
 impl Redsync {
     /// The lock called `name`; see [`redsync::Redsync::mutex`](crate::Redsync::mutex).
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex { mutex: self.redsync.mutex(name), thread: Arc::clone(&self.thread) }
+        Mutex {
+            mutex: self.redsync.mutex(name),
+            thread: Arc::clone(&self.thread),
+        }
     }
 }

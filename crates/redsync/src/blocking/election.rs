@@ -9,12 +9,14 @@ use crate::error::{Error, Lost};
 use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::election::{
-    Election as AsyncElection, LeaderState, Leadership as AsyncLeadership, Observer as AsyncObserver,
+    Election as AsyncElection, LeaderState, Leadership as AsyncLeadership,
+    Observer as AsyncObserver,
 };
 use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 
-/// An election by name. The blocking form of [`redsync::Election`](crate::Election), with the same options.
+/// An election by name. The blocking form of [`redsync::Election`](crate::Election), with the same
+/// options.
 ///
 /// ```
 /// use redsync::blocking::Redsync;
@@ -39,7 +41,10 @@ pub struct Election {
 impl Redsync {
     /// The election called `name`; see [`redsync::Redsync::election`](crate::Redsync::election).
     pub fn election(&self, name: impl AsRef<str>) -> Election {
-        Election { election: self.redsync.election(name), thread: Arc::clone(&self.thread) }
+        Election {
+            election: self.redsync.election(name),
+            thread: Arc::clone(&self.thread),
+        }
     }
 }
 
@@ -48,13 +53,15 @@ impl Election {
     /// Calls `work` when this candidate leads, and returns its result; see
     /// [`redsync::Election::lead`](crate::Election::lead).
     ///
-    /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short steps, and
-    /// return once the leadership is lost. Its result is then dropped, and the candidate campaigns again.
-    /// Until `work` returns, it overlaps with the next leader.
+    /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short
+    /// steps, and return once the leadership is lost. Its result is then dropped, and the candidate
+    /// campaigns again. Until `work` returns, it overlaps with the next leader.
     pub fn lead<T>(&self, mut work: impl FnMut(&Leadership, &LostSignal) -> T) -> Result<T, Error> {
         loop {
             let election = self.election.clone();
-            let won = self.thread.wait_for(async move { election.campaign_through_outages().await })?;
+            let won = self
+                .thread
+                .wait_for(async move { election.campaign_through_outages().await })?;
             if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
                 return Ok(output);
             }
@@ -62,8 +69,8 @@ impl Election {
     }
 
     /// As [`lead`](Election::lead), until `stop` completes; see
-    /// [`redsync::Election::lead_until`](crate::Election::lead_until). The work learns of the stop by
-    /// [`Leadership::stop_requested`].
+    /// [`redsync::Election::lead_until`](crate::Election::lead_until). The work learns of the stop
+    /// by [`Leadership::stop_requested`].
     ///
     /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
     /// `tokio::sync::oneshot` channel.
@@ -75,7 +82,9 @@ impl Election {
         let (stop, _relay) = self.thread.stop_after(stop);
         loop {
             let (election, stop) = (self.election.clone(), stop.clone());
-            let won = self.thread.wait_for(async move { election.campaign_unless(&stop).await })?;
+            let won = self
+                .thread
+                .wait_for(async move { election.campaign_unless(&stop).await })?;
             let Some(won) = won else { return Ok(None) };
             if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
                 return Ok(Some(output));
@@ -83,10 +92,13 @@ impl Election {
         }
     }
 
-    /// Waits until this candidate leads; see [`redsync::Election::campaign`](crate::Election::campaign).
+    /// Waits until this candidate leads; see
+    /// [`redsync::Election::campaign`](crate::Election::campaign).
     pub fn campaign(&self) -> Result<Leadership, Error> {
         let election = self.election.clone();
-        let leadership = self.thread.wait_for(async move { election.campaign().await })?;
+        let leadership = self
+            .thread
+            .wait_for(async move { election.campaign().await })?;
         Ok(Leadership::of(leadership, &self.thread))
     }
 }
@@ -95,7 +107,10 @@ impl Election {
 impl Election {
     /// An [`Observer`], which reports who leads.
     pub fn observe(&self) -> Observer {
-        Observer { observer: self.election.observe(), thread: Arc::clone(&self.thread) }
+        Observer {
+            observer: self.election.observe(),
+            thread: Arc::clone(&self.thread),
+        }
     }
 }
 
@@ -106,7 +121,10 @@ impl Election {
     /// The same election with `options` in place of all its options.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
-        Self { election: self.election.with(options), ..self }
+        Self {
+            election: self.election.with(options),
+            ..self
+        }
     }
 }
 
@@ -126,7 +144,10 @@ pub struct Leadership {
 
 impl Leadership {
     fn of(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
-        Self { guard: Guard::of(won.guard, thread), stop: won.stop }
+        Self {
+            guard: Guard::of(won.guard, thread),
+            stop: won.stop,
+        }
     }
 }
 
@@ -137,17 +158,22 @@ impl Leadership {
         self.guard.fence()
     }
 
-    /// Waits up to `within` for the `stop` of [`Election::lead_until`], and returns true if it has come. The
-    /// work should then finish and return.
+    /// Waits up to `within` for the `stop` of [`Election::lead_until`], and returns true if it has
+    /// come. The work should then finish and return.
     pub fn stop_requested(&self, within: Duration) -> bool {
         let stop = self.stop.clone();
-        !matches!(self.guard.wait_up_to(within, async move { stop.requested().await }), Ok(None))
+        !matches!(
+            self.guard
+                .wait_up_to(within, async move { stop.requested().await }),
+            Ok(None)
+        )
     }
 
     /// Does `work` for this term, and then resigns.
     fn serve<T>(self, work: impl FnOnce(&Self, &LostSignal) -> T) -> Result<T, Lost> {
         let output = self.run(|lost| work(&self, lost))?;
-        // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+        // The work is done. If the nodes do not answer now, the next candidate leads after the
+        // expiry.
         let _ = self.resign();
         Ok(output)
     }
@@ -171,7 +197,8 @@ impl Leadership {
     }
 }
 
-/// Reports who leads. The blocking form of [`redsync::inspect::Observer`](crate::inspect::Observer).
+/// Reports who leads. The blocking form of
+/// [`redsync::inspect::Observer`](crate::inspect::Observer).
 #[must_use = "an observer asks nothing until `next` is called"]
 pub struct Observer {
     observer: AsyncObserver,
@@ -181,12 +208,18 @@ pub struct Observer {
 impl Observer {
     /// Polls the nodes at this interval: 10 ms or more. Default: 1 s.
     pub fn every(self, interval: Duration) -> Self {
-        Self { observer: self.observer.every(interval), ..self }
+        Self {
+            observer: self.observer.every(interval),
+            ..self
+        }
     }
 
     /// Waits until the answer differs from the last one; see
     /// [`redsync::inspect::Observer::next`](crate::inspect::Observer::next).
-    #[expect(clippy::should_implement_trait, reason = "it never ends, and its errors do not end it")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "it never ends, and its errors do not end it"
+    )]
     pub fn next(&mut self) -> Result<LeaderState, Error> {
         let mut observer = self.observer.clone();
         let (observer, state) = self.thread.wait_for(async move {

@@ -13,7 +13,9 @@ use crate::lock::fenced::{MaybeFence, Sealed};
 use crate::lock::lease::Lease;
 use crate::lock::release_request::{ReleaseRequest, release_requested};
 use crate::options::{LockOptions, option_methods};
-use crate::primitives::guards::{Guards as AsyncGuards, LostSignals, any, guards_methods, join_all};
+use crate::primitives::guards::{
+    Guards as AsyncGuards, LostSignals, any, guards_methods, join_all,
+};
 use crate::primitives::lock_all::LockAll as AsyncLockAll;
 use crate::protocol::{Fence, Instant};
 
@@ -32,12 +34,15 @@ impl Redsync {
     /// # Ok(()) }
     /// ```
     pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
-        LockAll { locks: self.redsync.lock_all(names), thread: Arc::clone(&self.thread) }
+        LockAll {
+            locks: self.redsync.lock_all(names),
+            thread: Arc::clone(&self.thread),
+        }
     }
 }
 
-/// Several locks by name, to acquire all or none. The blocking form of [`redsync::LockAll`](crate::LockAll),
-/// with the same options.
+/// Several locks by name, to acquire all or none. The blocking form of
+/// [`redsync::LockAll`](crate::LockAll), with the same options.
 #[derive(Clone)]
 pub struct LockAll<F = ()> {
     locks: AsyncLockAll<F>,
@@ -55,7 +60,9 @@ impl LockAll {
     /// As `run`, but returns `None` in place of waiting; see
     /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
-        self.try_lock()?.map(|held| held.run_and_release(work)).transpose()
+        self.try_lock()?
+            .map(|held| held.run_and_release(work))
+            .transpose()
     }
 }
 
@@ -63,7 +70,10 @@ impl LockAll {
 impl LockAll<Fence> {
     /// Acquires all locks, calls `work` with the fence of each name, and releases them; see
     /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
-    pub fn run<T>(&self, work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T) -> Result<T, Error> {
+    pub fn run<T>(
+        &self,
+        work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
+    ) -> Result<T, Error> {
         self.lock()?.run_with_fences(work)
     }
 
@@ -73,7 +83,9 @@ impl LockAll<Fence> {
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
     ) -> Result<Option<T>, Error> {
-        self.try_lock()?.map(|held| held.run_with_fences(work)).transpose()
+        self.try_lock()?
+            .map(|held| held.run_with_fences(work))
+            .transpose()
     }
 }
 
@@ -91,23 +103,32 @@ impl<F: MaybeFence> LockAll<F> {
     /// [`redsync::LockAll::lock_now`](crate::LockAll::lock_now).
     pub fn lock_now(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
-        let guards = self.thread.wait_for(async move { locks.lock_now().await })?;
+        let guards = self
+            .thread
+            .wait_for(async move { locks.lock_now().await })?;
         Ok(Guards::of(guards, &self.thread))
     }
 
-    /// Acquires all locks if they are free; see [`redsync::LockAll::try_lock`](crate::LockAll::try_lock).
+    /// Acquires all locks if they are free; see
+    /// [`redsync::LockAll::try_lock`](crate::LockAll::try_lock).
     pub fn try_lock(&self) -> Result<Option<Guards<F>>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
-        let guards = self.thread.wait_for(async move { locks.try_lock().await })?;
+        let guards = self
+            .thread
+            .wait_for(async move { locks.try_lock().await })?;
         Ok(guards.map(|guards| Guards::of(guards, &self.thread)))
     }
 }
 
 /// # Fencing
 impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see [`redsync::LockAll::fenced`](crate::LockAll::fenced).
+    /// The same locks, with a [`Fence`] for each; see
+    /// [`redsync::LockAll::fenced`](crate::LockAll::fenced).
     pub fn fenced(self) -> LockAll<Fence> {
-        LockAll { locks: self.locks.fenced(), thread: self.thread }
+        LockAll {
+            locks: self.locks.fenced(),
+            thread: self.thread,
+        }
     }
 }
 
@@ -129,8 +150,8 @@ impl<F: fmt::Debug> fmt::Debug for LockAll<F> {
     }
 }
 
-/// Several held locks. The blocking form of [`redsync::Guards`](crate::Guards). Dropped guards release in the
-/// background.
+/// Several held locks. The blocking form of [`redsync::Guards`](crate::Guards). Dropped guards
+/// release in the background.
 #[must_use = "guards that are dropped release their locks"]
 pub struct Guards<F = ()> {
     /// In the order of their names.
@@ -141,39 +162,53 @@ impl<F> Guards<F> {
     /// Wraps async guards in blocking ones that use `thread`.
     pub(super) fn of(guards: AsyncGuards<F>, thread: &Arc<RuntimeThread>) -> Self {
         let held = |guard| Guard::of(guard, thread);
-        Self { guards: guards.into_vec().into_iter().map(held).collect() }
+        Self {
+            guards: guards.into_vec().into_iter().map(held).collect(),
+        }
     }
 
-    /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns. A closure
-    /// cannot be interrupted: see [`Guard::run`].
+    /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns.
+    /// A closure cannot be interrupted: see [`Guard::run`].
     ///
     /// # Errors
     ///
-    /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case, the result
-    /// of `work` is dropped.
+    /// [`Lost`] if a lock is lost before `work` starts or before it returns. In the second case,
+    /// the result of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.lost().run(work)
     }
 
-    pub(super) fn run_and_release<T>(self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
+    pub(super) fn run_and_release<T>(
+        self,
+        work: impl FnOnce(&LostSignals) -> T,
+    ) -> Result<T, Error> {
         let output = self.run(work)?;
         _ = self.unlock().inspect_err(crate::events::done_unreleased);
         Ok(output)
     }
 
-    /// Waits up to `within` for a request to release one of the locks; see [`Guard::release_requested`].
+    /// Waits up to `within` for a request to release one of the locks; see
+    /// [`Guard::release_requested`].
     pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
-        let Some(first) = self.guards.first() else { return Ok(None) };
+        let Some(first) = self.guards.first() else {
+            return Ok(None);
+        };
         first.wait_up_to(
             within,
-            any(self.iter().map(|guard| release_requested(guard.guard.state())).collect()),
+            any(self
+                .iter()
+                .map(|guard| release_requested(guard.guard.state()))
+                .collect()),
         )
     }
 
-    /// Extends all locks at once by their expiry; see [`redsync::Guards::extend`](crate::Guards::extend).
+    /// Extends all locks at once by their expiry; see
+    /// [`redsync::Guards::extend`](crate::Guards::extend).
     pub fn extend(&self) -> Result<(), Error> {
         self.lost().check()?;
-        let Some(Guard { thread, .. }) = self.guards.first() else { return Ok(()) };
+        let Some(Guard { thread, .. }) = self.guards.first() else {
+            return Ok(());
+        };
         let states: Vec<_> = self.iter().map(|guard| guard.guard.state()).collect();
         thread.wait_for(async move {
             let extending = states.into_iter().map(|state| {
@@ -186,8 +221,13 @@ impl<F> Guards<F> {
 
     /// Releases all locks at once; see [`redsync::Guards::unlock`](crate::Guards::unlock).
     pub fn unlock(self) -> Result<(), Error> {
-        let Some(thread) = self.guards.first().map(|guard| Arc::clone(&guard.thread)) else { return Ok(()) };
-        let guards = self.into_vec().into_iter().map(|guard| guard.guard.with_fence(()));
+        let Some(thread) = self.guards.first().map(|guard| Arc::clone(&guard.thread)) else {
+            return Ok(());
+        };
+        let guards = self
+            .into_vec()
+            .into_iter()
+            .map(|guard| guard.guard.with_fence(()));
         thread.wait_for(AsyncGuards::of(guards.collect()).unlock())
     }
 }

@@ -1,11 +1,11 @@
-//! The same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`], [`LockAll`] and
-//! [`Guards`].
+//! The same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`], [`LockAll`]
+//! and [`Guards`].
 //!
-//! One thread runs the connections and the background work. A call sends its request to that thread and
-//! waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.
+//! One thread runs the connections and the background work. A call sends its request to that thread
+//! and waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.
 //!
-//! Each method has the errors of the async method that it links to. It also fails with [`Error::Runtime`] if
-//! redsync's thread has ended, or if it is called on that thread.
+//! Each method has the errors of the async method that it links to. It also fails with
+//! [`Error::Runtime`] if redsync's thread has ended, or if it is called on that thread.
 //!
 //! ```
 //! use redsync::blocking::Redsync;
@@ -16,7 +16,8 @@
 //! # Ok(()) }
 //! ```
 
-// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
+// them.
 mod client;
 mod rw_mutex;
 
@@ -63,8 +64,8 @@ use crate::redsync::Redsync as AsyncRedsync;
 /// Locks on one node, or on several independent nodes. The blocking form of
 /// [`redsync::Redsync`](crate::Redsync).
 ///
-/// It is cheap to clone. After the last clone, mutex and guard are dropped, the thread finishes its work, for
-/// up to a second, and ends.
+/// It is cheap to clone. After the last clone, mutex and guard are dropped, the thread finishes its
+/// work, for up to a second, and ends.
 #[derive(Clone)]
 pub struct Redsync {
     redsync: AsyncRedsync,
@@ -76,14 +77,18 @@ impl Redsync {
     /// Ends the background work; see [`redsync::Redsync::shutdown`](crate::Redsync::shutdown).
     pub fn shutdown(&self) -> bool {
         let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { Ok(redsync.shutdown().await) }).unwrap_or(false)
+        self.thread
+            .wait_for(async move { Ok(redsync.shutdown().await) })
+            .unwrap_or(false)
     }
 
     /// Waits until the background has released what was dropped or cancelled; see
     /// [`redsync::Redsync::drain`](crate::Redsync::drain).
     pub fn drain(&self, within: Duration) -> bool {
         let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { Ok(redsync.drain(within).await) }).unwrap_or(false)
+        self.thread
+            .wait_for(async move { Ok(redsync.drain(within).await) })
+            .unwrap_or(false)
     }
 }
 
@@ -93,14 +98,16 @@ impl Redsync {
     /// [`redsync::Redsync::inspect`](crate::Redsync::inspect).
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
-        self.thread.wait_for(async move { redsync.inspect(name).await })
+        self.thread
+            .wait_for(async move { redsync.inspect(name).await })
     }
 
     /// Reports nodes that are unfit to hold locks; see
     /// [`redsync::Redsync::health_warnings`](crate::Redsync::health_warnings).
     pub fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
         let redsync = self.redsync.clone();
-        self.thread.wait_for(async move { redsync.health_warnings().await })
+        self.thread
+            .wait_for(async move { redsync.health_warnings().await })
     }
 
     /// True if the votes of restarted nodes are withheld; see
@@ -115,7 +122,8 @@ impl Redsync {
     /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
     pub fn list(&self, search: &Search) -> Result<Listing, Error> {
         let (redsync, search) = (self.redsync.clone(), search.clone());
-        self.thread.wait_for(async move { redsync.list(&search).await })
+        self.thread
+            .wait_for(async move { redsync.list(&search).await })
     }
 }
 
@@ -123,7 +131,11 @@ impl Redsync {
 impl Redsync {
     /// Takes over a held lock; see [`redsync::Redsync::adopt`](crate::Redsync::adopt).
     pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        Mutex { mutex: self.redsync.mutex_of(lease), thread: Arc::clone(&self.thread) }.adopt(lease)
+        Mutex {
+            mutex: self.redsync.mutex_of(lease),
+            thread: Arc::clone(&self.thread),
+        }
+        .adopt(lease)
     }
 }
 
@@ -142,25 +154,28 @@ pub struct Mutex<F = ()> {
 
 /// # Running work under the lock
 impl Mutex {
-    /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the work's result
-    /// even if the release fails.
+    /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the
+    /// work's result even if the release fails.
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
         self.lock()?.run_and_release(work)
     }
 
-    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does not call
-    /// `work`.
+    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does
+    /// not call `work`.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
-    /// returns.
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the
+    /// work returns.
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<Option<T>, Error> {
-        self.try_lock()?.map(|guard| guard.run_and_release(work)).transpose()
+        self.try_lock()?
+            .map(|guard| guard.run_and_release(work))
+            .transpose()
     }
 }
 
@@ -180,12 +195,14 @@ impl<F: MaybeFence> Mutex<F> {
         self.guard(async move { mutex.lock_now().await })
     }
 
-    /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop the
-    /// caller**; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer [`try_run`](Mutex::try_run)
-    /// or [`lock_now`](Mutex::lock_now).
+    /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop
+    /// the caller**; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer
+    /// [`try_run`](Mutex::try_run) or [`lock_now`](Mutex::lock_now).
     pub fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let mutex = self.mutex.clone();
-        let guard = self.thread.wait_for(async move { mutex.try_lock().await })?;
+        let guard = self
+            .thread
+            .wait_for(async move { mutex.try_lock().await })?;
         Ok(guard.map(|guard| Guard::of(guard, &self.thread)))
     }
 
@@ -194,7 +211,10 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// Redsync's thread polls `cancel`. To cancel from another thread, await the receiver of a
     /// `tokio::sync::oneshot` channel in it.
-    pub fn lock_unless(&self, cancel: impl Future<Output = ()> + Send + 'static) -> Result<Guard<F>, Error> {
+    pub fn lock_unless(
+        &self,
+        cancel: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Guard<F>, Error> {
         let mutex = self.mutex.clone();
         self.guard(async move { mutex.lock_unless(cancel).await })
     }
@@ -202,34 +222,45 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Fencing
 impl Mutex {
-    /// The same lock, with a [`Fence`] for each holder; see [`redsync::Mutex::fenced`](crate::Mutex::fenced).
+    /// The same lock, with a [`Fence`] for each holder; see
+    /// [`redsync::Mutex::fenced`](crate::Mutex::fenced).
     pub fn fenced(self) -> Mutex<Fence> {
-        Mutex { mutex: self.mutex.fenced(), thread: self.thread }
+        Mutex {
+            mutex: self.mutex.fenced(),
+            thread: self.thread,
+        }
     }
 }
 
 /// # Running work with a fence
 impl Mutex<Fence> {
-    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`]. Returns the
-    /// work's result even if the release fails.
+    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`].
+    /// Returns the work's result even if the release fails.
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     pub fn run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<T, Error> {
         let guard = self.lock()?;
         let fence = guard.fence();
         guard.run_and_release(|lost| work(fence, lost))
     }
 
-    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call `work`.
+    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call
+    /// `work`.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
-    /// returns.
-    pub fn try_run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<Option<T>, Error> {
-        let Some(guard) = self.try_lock()? else { return Ok(None) };
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the
+    /// work returns.
+    pub fn try_run<T>(
+        &self,
+        work: impl FnOnce(Fence, &LostSignal) -> T,
+    ) -> Result<Option<T>, Error> {
+        let Some(guard) = self.try_lock()? else {
+            return Ok(None);
+        };
         let fence = guard.fence();
         guard.run_and_release(|lost| work(fence, lost)).map(Some)
     }
@@ -242,7 +273,10 @@ impl<F: MaybeFence> Mutex<F> {
     /// The same lock for a reader; see [`redsync::Mutex::shared`](crate::Mutex::shared).
     #[must_use]
     pub fn shared(self) -> Self {
-        Self { mutex: self.mutex.shared(), ..self }
+        Self {
+            mutex: self.mutex.shared(),
+            ..self
+        }
     }
 
     /// The same lock with `options` in place of all its options.
@@ -269,7 +303,8 @@ impl<F: MaybeFence> Mutex<F> {
     /// Releases a lock by its lease; see [`redsync::Mutex::release`](crate::Mutex::release).
     pub fn release(&self, lease: &Lease) -> Result<(), Error> {
         let (mutex, lease) = (self.mutex.clone(), lease.clone());
-        self.thread.wait_for(async move { mutex.release(&lease).await })
+        self.thread
+            .wait_for(async move { mutex.release(&lease).await })
     }
 }
 
@@ -279,13 +314,16 @@ impl Mutex {
     /// [`redsync::Mutex::request_release`](crate::Mutex::request_release).
     pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
         let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
-        self.thread.wait_for(async move { mutex.request_release(&holder, &reason).await })
+        self.thread
+            .wait_for(async move { mutex.request_release(&holder, &reason).await })
     }
 
-    /// Takes the lock away from its holder; see [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
+    /// Takes the lock away from its holder; see
+    /// [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
     pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
         let (mutex, holder) = (self.mutex.clone(), holder.clone());
-        self.thread.wait_for(async move { mutex.force_unlock(&holder).await })
+        self.thread
+            .wait_for(async move { mutex.force_unlock(&holder).await })
     }
 }
 
@@ -294,7 +332,9 @@ impl<F: MaybeFence> Mutex<F> {
         &self,
         locking: impl Future<Output = Result<AsyncGuard<F>, Error>> + Send + 'static,
     ) -> Result<Guard<F>, Error> {
-        self.thread.wait_for(locking).map(|guard| Guard::of(guard, &self.thread))
+        self.thread
+            .wait_for(locking)
+            .map(|guard| Guard::of(guard, &self.thread))
     }
 }
 
@@ -304,8 +344,8 @@ impl<F: fmt::Debug> fmt::Debug for Mutex<F> {
     }
 }
 
-/// A held lock. The blocking form of [`redsync::Guard`](crate::Guard). A dropped guard releases in the
-/// background.
+/// A held lock. The blocking form of [`redsync::Guard`](crate::Guard). A dropped guard releases in
+/// the background.
 #[must_use = "a guard that is dropped releases its lock"]
 pub struct Guard<F = ()> {
     // Dropped in this order: the guard's release needs the thread.
@@ -314,22 +354,25 @@ pub struct Guard<F = ()> {
 }
 
 impl<F> Guard<F> {
-    /// Records the calling thread as the owner of `guard`, so that redsync detects it if this thread waits
-    /// for the same lock again.
+    /// Records the calling thread as the owner of `guard`, so that redsync detects it if this
+    /// thread waits for the same lock again.
     fn of(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
         guard.state().belongs_to(Caller::this_thread());
-        Self { guard, thread: Arc::clone(thread) }
+        Self {
+            guard,
+            thread: Arc::clone(thread),
+        }
     }
 }
 
 /// # Working and releasing
 impl<F> Guard<F> {
-    /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns. The
-    /// blocking form of [`redsync::Guard::run`](crate::Guard::run).
+    /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns.
+    /// The blocking form of [`redsync::Guard::run`](crate::Guard::run).
     ///
     /// **A closure cannot be interrupted.** If the lock is lost, `work` goes on until it checks the
-    /// [`LostSignal`] that it gets. Call [`check`](LostSignal::check) before each critical step: it takes
-    /// less than a microsecond. Give each request that may block a timeout below
+    /// [`LostSignal`] that it gets. Call [`check`](LostSignal::check) before each critical step: it
+    /// takes less than a microsecond. Give each request that may block a timeout below
     /// [`remaining`](Guard::remaining).
     ///
     /// ```
@@ -357,8 +400,8 @@ impl<F> Guard<F> {
     ///
     /// # Errors
     ///
-    /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case, the
-    /// result of `work` is dropped.
+    /// [`Lost`] if the guard is lost before `work` starts or before it returns. In the second case,
+    /// the result of `work` is dropped.
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.lost().run(work)
     }
@@ -440,17 +483,20 @@ impl<F> Guard<F> {
     /// Extends or shortens the lock to `expiry` from now on; see
     /// [`redsync::Guard::extend_by`](crate::Guard::extend_by).
     pub fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
-        self.thread.wait_for(reconnect_and_extend(self.guard.state(), Expiry::new(expiry)?))
+        self.thread.wait_for(reconnect_and_extend(
+            self.guard.state(),
+            Expiry::new(expiry)?,
+        ))
     }
 }
 
 /// # Handing the lock over
 impl<F> Guard<F> {
-    /// Waits up to `within` for a request to release the lock, and returns `None` if there is none; see
-    /// [`redsync::Guard::release_requested`](crate::Guard::release_requested).
+    /// Waits up to `within` for a request to release the lock, and returns `None` if there is none;
+    /// see [`redsync::Guard::release_requested`](crate::Guard::release_requested).
     ///
-    /// A request lasts for a minute, so a holder can check between two steps of its work. `within` must cover
-    /// a round trip to the nodes.
+    /// A request lasts for a minute, so a holder can check between two steps of its work. `within`
+    /// must cover a round trip to the nodes.
     pub fn release_requested(&self, within: Duration) -> Result<Option<ReleaseRequest>, Error> {
         self.wait_up_to(within, release_requested(self.guard.state()))
     }
@@ -461,7 +507,8 @@ impl<F> Guard<F> {
         request: impl Future<Output = T> + Send + 'static,
     ) -> Result<Option<T>, Error> {
         let clock = Arc::clone(&self.guard.state.engine.clock);
-        self.thread.wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
+        self.thread
+            .wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
     }
 
     /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).
@@ -479,7 +526,10 @@ impl<F> Guard<F> {
 /// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
 impl From<Guard<Fence>> for Guard {
     fn from(guard: Guard<Fence>) -> Self {
-        Self { guard: guard.guard.into(), thread: guard.thread }
+        Self {
+            guard: guard.guard.into(),
+            thread: guard.thread,
+        }
     }
 }
 
@@ -507,22 +557,37 @@ impl RuntimeThread {
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
     fn start(redsync: AsyncRedsync) -> Result<Self, Error> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Error::Runtime { reason: error.to_string() })?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(|error| Error::Runtime {
+            reason: error.to_string(),
+        })?;
         let handle = runtime.handle().clone();
         redsync.pin_tasks_to(handle.clone());
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("redsync".into()).spawn(move || {
-            runtime.block_on(async move {
-                // The sender is only ever dropped.
-                let _ = stopped.await;
-                // `drain` counts on the client's clock, and that of a test may stand still.
-                _ = tokio::time::timeout(2 * Self::SHUTDOWN_TIMEOUT, redsync.drain(Self::SHUTDOWN_TIMEOUT))
+        let thread = std::thread::Builder::new()
+            .name("redsync".into())
+            .spawn(move || {
+                runtime.block_on(async move {
+                    // The sender is only ever dropped.
+                    let _ = stopped.await;
+                    // `drain` counts on the client's clock, and that of a test may stand still.
+                    _ = tokio::time::timeout(
+                        2 * Self::SHUTDOWN_TIMEOUT,
+                        redsync.drain(Self::SHUTDOWN_TIMEOUT),
+                    )
                     .await;
+                });
             });
-        });
-        let thread = thread.map_err(|error| Error::Runtime { reason: error.to_string() })?;
-        Ok(Self { handle, stop: Some(stop), thread: Some(thread) })
+        let thread = thread.map_err(|error| Error::Runtime {
+            reason: error.to_string(),
+        })?;
+        Ok(Self {
+            handle,
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 
     /// Returns a flag that the thread sets when `signal` completes, and the task that does so.
@@ -537,22 +602,29 @@ impl RuntimeThread {
         &self,
         future: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let is_own =
-            self.thread.as_ref().is_some_and(|thread| thread.thread().id() == std::thread::current().id());
+        let is_own = self
+            .thread
+            .as_ref()
+            .is_some_and(|thread| thread.thread().id() == std::thread::current().id());
         if is_own {
-            let reason =
-                "this is redsync's own thread, which cannot wait for itself (a function given to on_lost?)";
-            return Err(Error::Runtime { reason: reason.into() });
+            let reason = "this is redsync's own thread, which cannot wait for itself (a function given to on_lost?)";
+            return Err(Error::Runtime {
+                reason: reason.into(),
+            });
         }
 
-        // The future runs on another thread, which does not know of a runtime that this one has dropped.
+        // The future runs on another thread, which does not know of a runtime that this one has
+        // dropped.
         crate::runtime::closed::finish_closed_runtime();
 
         let (reply, answer) = mpsc::sync_channel(1);
-        self.handle.spawn(Caller::this_thread().blocked_on(async move {
-            let _ = reply.send(future.await);
-        }));
-        let ended = || Error::Runtime { reason: "redsync's thread ended".into() };
+        self.handle
+            .spawn(Caller::this_thread().blocked_on(async move {
+                let _ = reply.send(future.await);
+            }));
+        let ended = || Error::Runtime {
+            reason: "redsync's thread ended".into(),
+        };
         answer.recv().unwrap_or_else(|_| Err(ended()))
     }
 }
@@ -560,8 +632,10 @@ impl RuntimeThread {
 impl Drop for RuntimeThread {
     fn drop(&mut self) {
         drop(self.stop.take());
-        if let Some(thread) =
-            self.thread.take().filter(|thread| thread.thread().id() != std::thread::current().id())
+        if let Some(thread) = self
+            .thread
+            .take()
+            .filter(|thread| thread.thread().id() != std::thread::current().id())
         {
             let _ = thread.join();
         }

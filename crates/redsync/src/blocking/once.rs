@@ -12,8 +12,8 @@ use crate::primitives::once::{
     Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, PendingRecord, Turn as AsyncTurn,
 };
 
-/// A job that runs once at each scheduled time or in each period, over all machines. The blocking form of
-/// [`redsync::Once`](crate::Once).
+/// A job that runs once at each scheduled time or in each period, over all machines. The blocking
+/// form of [`redsync::Once`](crate::Once).
 ///
 /// ```
 /// use std::time::Duration;
@@ -40,13 +40,19 @@ impl Redsync {
     /// [`redsync::Redsync::once_at`](crate::Redsync::once_at).
     #[cfg(feature = "schedule")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
-        Once { once: self.redsync.once_at(name, schedule), thread: Arc::clone(&self.thread) }
+        Once {
+            once: self.redsync.once_at(name, schedule),
+            thread: Arc::clone(&self.thread),
+        }
     }
 
     /// The job called `name`, which runs once in each `period`; see
     /// [`redsync::Redsync::once`](crate::Redsync::once).
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
-        Once { once: self.redsync.once(name, period), thread: Arc::clone(&self.thread) }
+        Once {
+            once: self.redsync.once(name, period),
+            thread: Arc::clone(&self.thread),
+        }
     }
 }
 
@@ -59,18 +65,22 @@ impl Redsync {
         self.thread.wait_for(async move { redsync.job(name).await })
     }
 
-    /// Returns the scheduled jobs that match `search`; see [`redsync::Redsync::jobs`](crate::Redsync::jobs).
+    /// Returns the scheduled jobs that match `search`; see
+    /// [`redsync::Redsync::jobs`](crate::Redsync::jobs).
     pub fn jobs(&self, search: &Search) -> Result<Vec<Job>, Error> {
         let redsync = self.redsync.clone();
         let search = search.clone();
-        self.thread.wait_for(async move { redsync.jobs(&search).await })
+        self.thread
+            .wait_for(async move { redsync.jobs(&search).await })
     }
 
-    /// Takes a retired job off the list; see [`redsync::Redsync::forget_job`](crate::Redsync::forget_job).
+    /// Takes a retired job off the list; see
+    /// [`redsync::Redsync::forget_job`](crate::Redsync::forget_job).
     pub fn forget_job(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         let redsync = self.redsync.clone();
         let name = name.as_ref().to_owned();
-        self.thread.wait_for(async move { redsync.forget_job(name).await })
+        self.thread
+            .wait_for(async move { redsync.forget_job(name).await })
     }
 }
 
@@ -96,11 +106,15 @@ impl Once {
         loop {
             // The loop's state moves to redsync's thread for each step, and back.
             let turn;
-            (turn, repeat_loop) =
-                self.thread.wait_for(async move { Ok((repeat_loop.next_turn().await?, repeat_loop)) })?;
-            let Some(turn) = turn.map(|turn| Turn::of(turn, &self.thread)) else { return Ok(()) };
+            (turn, repeat_loop) = self
+                .thread
+                .wait_for(async move { Ok((repeat_loop.next_turn().await?, repeat_loop)) })?;
+            let Some(turn) = turn.map(|turn| Turn::of(turn, &self.thread)) else {
+                return Ok(());
+            };
 
-            let result = turn.run(|lost| catch_unwind(AssertUnwindSafe(|| work(turn.scheduled(), lost))));
+            let result =
+                turn.run(|lost| catch_unwind(AssertUnwindSafe(|| work(turn.scheduled(), lost))));
             let failure = RunFailure::from_result(result);
 
             let turn = AsyncTurn::from_parts(turn.guard.guard, turn.record);
@@ -119,9 +133,14 @@ impl Once {
         &self,
         work: impl FnOnce(&LostSignal) -> Result<T, E>,
     ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(turn) = self.begin()? else { return Ok(None) };
+        let Some(turn) = self.begin()? else {
+            return Ok(None);
+        };
         let output = turn.run(work)?;
-        let (turn, has_succeeded) = (AsyncTurn::from_parts(turn.guard.guard, turn.record), output.is_ok());
+        let (turn, has_succeeded) = (
+            AsyncTurn::from_parts(turn.guard.guard, turn.record),
+            output.is_ok(),
+        );
         let ended = self.thread.wait_for(async move {
             turn.end(has_succeeded).await;
             Ok(())
@@ -140,7 +159,8 @@ impl Once {
 
 /// # Checking whether it has run
 impl Once {
-    /// True if the job has run, and is not due again; see [`redsync::Once::is_done`](crate::Once::is_done).
+    /// True if the job has run, and is not due again; see
+    /// [`redsync::Once::is_done`](crate::Once::is_done).
     pub fn is_done(&self) -> Result<bool, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.is_done().await })
@@ -156,20 +176,30 @@ impl Once {
 
 /// # Job options
 impl Once {
-    /// Records the job before it begins; see [`redsync::Once::at_most_once`](crate::Once::at_most_once).
+    /// Records the job before it begins; see
+    /// [`redsync::Once::at_most_once`](crate::Once::at_most_once).
     pub fn at_most_once(self) -> Self {
-        Self { once: self.once.at_most_once(), ..self }
+        Self {
+            once: self.once.at_most_once(),
+            ..self
+        }
     }
 
     /// What to do if the nodes cannot say whether the job has run; see
     /// [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
     pub fn run_if_unknown(self, runs: bool) -> Self {
-        Self { once: self.once.run_if_unknown(runs), ..self }
+        Self {
+            once: self.once.run_if_unknown(runs),
+            ..self
+        }
     }
 
     /// The same job with `options` for its lock; see [`redsync::Once::with`](crate::Once::with).
     pub fn with(self, options: LockOptions) -> Self {
-        Self { once: self.once.with(options), ..self }
+        Self {
+            once: self.once.with(options),
+            ..self
+        }
     }
 }
 
@@ -182,7 +212,10 @@ impl Once {
     pub fn call(&self) -> Result<Option<JobCall>, Error> {
         let once = self.once.clone();
         let call = self.thread.wait_for(async move { once.call().await })?;
-        Ok(call.map(|call| JobCall { call, thread: Arc::clone(&self.thread) }))
+        Ok(call.map(|call| JobCall {
+            call,
+            thread: Arc::clone(&self.thread),
+        }))
     }
 
     /// Returns the time that the job is due for, or `None` if it has run; see
@@ -194,9 +227,15 @@ impl Once {
 
     /// As [`begin`](Once::begin), under a lock that the caller holds; see
     /// [`redsync::Once::begin_under`](crate::Once::begin_under).
-    pub fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
+    pub fn begin_under(
+        &self,
+        guard: Guard,
+        came_in: Option<Duration>,
+    ) -> Result<Option<Turn>, Error> {
         let (once, Guard { guard, thread }) = (self.once.clone(), guard);
-        let turn = self.thread.wait_for(async move { once.begin_under(guard, came_in).await })?;
+        let turn = self
+            .thread
+            .wait_for(async move { once.begin_under(guard, came_in).await })?;
         Ok(turn.map(|turn| Turn::of(turn, &thread)))
     }
 }
@@ -237,7 +276,10 @@ pub struct Turn {
 impl Turn {
     fn of(turn: AsyncTurn, thread: &Arc<RuntimeThread>) -> Self {
         let (guard, record) = turn.into_parts();
-        Self { guard: Guard::of(guard, thread), record }
+        Self {
+            guard: Guard::of(guard, thread),
+            record,
+        }
     }
 }
 
@@ -245,7 +287,9 @@ impl Turn {
 impl Turn {
     /// Runs `work` on this thread; see [`Guard::run`].
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
-        self.guard.run(work).inspect_err(|lost| self.record.note_loss(&self.guard.guard, lost))
+        self.guard
+            .run(work)
+            .inspect_err(|lost| self.record.note_loss(&self.guard.guard, lost))
     }
 
     /// Records that the job has run, and releases the lock; see

@@ -14,7 +14,9 @@ impl Redsync {
     /// The lock called `name`, for readers and writers; see
     /// [`redsync::Redsync::rw_mutex`](crate::Redsync::rw_mutex).
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
-        RwMutex { mutex: self.mutex(name) }
+        RwMutex {
+            mutex: self.mutex(name),
+        }
     }
 }
 

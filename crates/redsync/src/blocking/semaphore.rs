@@ -12,7 +12,8 @@ use crate::primitives::guards::LostSignals;
 use crate::primitives::semaphore::{Permit as AsyncPermit, Semaphore as AsyncSemaphore};
 use crate::protocol::Fence;
 
-/// A semaphore by name. The blocking form of [`redsync::Semaphore`](crate::Semaphore), with the same options.
+/// A semaphore by name. The blocking form of [`redsync::Semaphore`](crate::Semaphore), with the
+/// same options.
 ///
 /// ```
 /// use redsync::blocking::Redsync;
@@ -33,15 +34,22 @@ impl Redsync {
     /// The semaphore called `name`, with 1 to 256 `slots`; see
     /// [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
-        Semaphore { semaphore: self.redsync.semaphore(name, slots), thread: Arc::clone(&self.thread) }
+        Semaphore {
+            semaphore: self.redsync.semaphore(name, slots),
+            thread: Arc::clone(&self.thread),
+        }
     }
 
     /// Reads the state of each slot of a semaphore; see
     /// [`redsync::Redsync::inspect_semaphore`](crate::Redsync::inspect_semaphore).
-    pub fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<Option<SemaphoreInspection>, Error> {
+    pub fn inspect_semaphore(
+        &self,
+        name: impl AsRef<str>,
+    ) -> Result<Option<SemaphoreInspection>, Error> {
         let redsync = self.redsync.clone();
         let name = name.as_ref().to_owned();
-        self.thread.wait_for(async move { redsync.inspect_semaphore(name).await })
+        self.thread
+            .wait_for(async move { redsync.inspect_semaphore(name).await })
     }
 }
 
@@ -56,7 +64,9 @@ impl Semaphore {
     /// As `run`, but returns `None` in place of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
-        self.try_acquire()?.map(|held| held.guards.run_and_release(work)).transpose()
+        self.try_acquire()?
+            .map(|held| held.guards.run_and_release(work))
+            .transpose()
     }
 }
 
@@ -70,8 +80,13 @@ impl Semaphore<Fence> {
 
     /// As `run`, but returns `None` in place of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
-    pub fn try_run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<Option<T>, Error> {
-        self.try_acquire()?.map(|held| held.run_with_fence(work)).transpose()
+    pub fn try_run<T>(
+        &self,
+        work: impl FnOnce(u32, Fence, &LostSignals) -> T,
+    ) -> Result<Option<T>, Error> {
+        self.try_acquire()?
+            .map(|held| held.run_with_fence(work))
+            .transpose()
     }
 }
 
@@ -86,7 +101,9 @@ impl<F: MaybeFence> Semaphore<F> {
     /// [`redsync::Semaphore::acquire_now`](crate::Semaphore::acquire_now).
     pub fn acquire_now(&self) -> Result<Permit<F>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
-        let permit = self.thread.wait_for(async move { semaphore.acquire_now().await })?;
+        let permit = self
+            .thread
+            .wait_for(async move { semaphore.acquire_now().await })?;
         Ok(self.held(permit))
     }
 
@@ -100,7 +117,9 @@ impl<F: MaybeFence> Semaphore<F> {
     /// [`redsync::Semaphore::acquire_many`](crate::Semaphore::acquire_many).
     pub fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
-        let permit = self.thread.wait_for(async move { semaphore.acquire_many(permits).await })?;
+        let permit = self
+            .thread
+            .wait_for(async move { semaphore.acquire_many(permits).await })?;
         Ok(self.held(permit))
     }
 
@@ -108,7 +127,9 @@ impl<F: MaybeFence> Semaphore<F> {
     /// [`redsync::Semaphore::try_acquire_many`](crate::Semaphore::try_acquire_many).
     pub fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit<F>>, Error> {
         let semaphore = self.semaphore.clone().for_caller(Caller::this_thread());
-        let permit = self.thread.wait_for(async move { semaphore.try_acquire_many(permits).await })?;
+        let permit = self
+            .thread
+            .wait_for(async move { semaphore.try_acquire_many(permits).await })?;
         Ok(permit.map(|permit| self.held(permit)))
     }
 }
@@ -119,7 +140,8 @@ impl<F: MaybeFence> Semaphore<F> {
     /// [`redsync::Semaphore::taken_permits`](crate::Semaphore::taken_permits).
     pub fn taken_permits(&self) -> Result<u32, Error> {
         let semaphore = self.semaphore.clone();
-        self.thread.wait_for(async move { semaphore.taken_permits().await })
+        self.thread
+            .wait_for(async move { semaphore.taken_permits().await })
     }
 }
 
@@ -128,7 +150,10 @@ impl Semaphore {
     /// The same semaphore, with a [`Fence`] for each slot; see
     /// [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
     pub fn fenced(self) -> Semaphore<Fence> {
-        Semaphore { semaphore: self.semaphore.fenced(), thread: self.thread }
+        Semaphore {
+            semaphore: self.semaphore.fenced(),
+            thread: self.thread,
+        }
     }
 }
 
@@ -139,18 +164,23 @@ impl<F: MaybeFence> Semaphore<F> {
     /// The same semaphore with `options` in place of all its options.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
-        Self { semaphore: self.semaphore.with(options), ..self }
+        Self {
+            semaphore: self.semaphore.with(options),
+            ..self
+        }
     }
 }
 
 impl<F: MaybeFence> Semaphore<F> {
     fn held(&self, permit: AsyncPermit<F>) -> Permit<F> {
-        Permit { guards: Guards::of(permit.into_guards(), &self.thread) }
+        Permit {
+            guards: Guards::of(permit.into_guards(), &self.thread),
+        }
     }
 }
 
-/// One or more slots of a [`Semaphore`]. The blocking form of [`redsync::Permit`](crate::Permit). A dropped
-/// permit ends in the background.
+/// One or more slots of a [`Semaphore`]. The blocking form of [`redsync::Permit`](crate::Permit). A
+/// dropped permit ends in the background.
 #[derive(Debug)]
 #[must_use = "a permit that is dropped ends"]
 pub struct Permit<F = ()> {
@@ -184,7 +214,9 @@ impl<F> Permit<F> {
 
     /// The numbers of all slots that this permit has, from the lowest on.
     pub fn slots(&self) -> impl Iterator<Item = u32> {
-        self.guards.iter().filter_map(|guard| guard.name().slot_number())
+        self.guards
+            .iter()
+            .filter_map(|guard| guard.name().slot_number())
     }
 }
 
@@ -197,7 +229,10 @@ impl Permit<Fence> {
         self.guards.iter().filter_map(fence)
     }
 
-    fn run_with_fence<T>(self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
+    fn run_with_fence<T>(
+        self,
+        work: impl FnOnce(u32, Fence, &LostSignals) -> T,
+    ) -> Result<T, Error> {
         let (slot, fence) = (self.slot(), self.guards.first_fence()?);
         self.guards.run_and_release(|lost| work(slot, fence, lost))
     }

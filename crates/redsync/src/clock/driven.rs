@@ -10,8 +10,8 @@ use super::{Clock, Sleep, Sleeper, Sleepers};
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
-/// A clock that stands still until a test [advances](DrivenClock::advance) it, so an hour takes microseconds.
-/// Clones share one time.
+/// A clock that stands still until a test [advances](DrivenClock::advance) it, so an hour takes
+/// microseconds. Clones share one time.
 #[derive(Clone, Debug, Default)]
 pub struct DrivenClock {
     state: Arc<Mutex<Driven>>,
@@ -57,7 +57,11 @@ impl Clock for DrivenClock {
     }
 
     fn sleep_until(&self, deadline: Instant) -> Sleep {
-        Box::pin(DrivenSleep { clock: self.clone(), deadline, sleeper: None })
+        Box::pin(DrivenSleep {
+            clock: self.clone(),
+            deadline,
+            sleeper: None,
+        })
     }
 }
 
@@ -71,7 +75,11 @@ impl Future for DrivenSleep {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Self { clock, deadline, sleeper } = self.get_mut();
+        let Self {
+            clock,
+            deadline,
+            sleeper,
+        } = self.get_mut();
         let mut state = clock.state.lock();
         if state.now >= *deadline {
             return Poll::Ready(());
@@ -147,11 +155,21 @@ mod tests {
         let clock = DrivenClock::new();
         let later = || clock.sleep_until(clock.now() + Duration::from_secs(1));
         let mut inner = later();
-        assert!(inner.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert!(
+            inner
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
         let mut outer = later();
         {
             let waker = Waker::from(Arc::new(Owner(Mutex::new(inner))));
-            assert!(outer.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            assert!(
+                outer
+                    .as_mut()
+                    .poll(&mut Context::from_waker(&waker))
+                    .is_pending()
+            );
         }
         drop(outer);
         assert_eq!(clock.next_wake(), None);

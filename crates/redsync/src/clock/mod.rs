@@ -1,5 +1,5 @@
-//! Monotonic time that counts suspended time, and two clocks for tests: one that a test advances by hand, and
-//! one that follows tokio's.
+//! Monotonic time that counts suspended time, and two clocks for tests: one that a test advances by
+//! hand, and one that follows tokio's.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -31,8 +31,8 @@ pub use self::driven::DrivenClock;
 pub use self::runtime::TokioClock;
 pub use self::system::SystemClock;
 pub use crate::protocol::Instant;
-// A cheap clock that shows how long a request had gone unanswered when it was dropped. Never use it for
-// validity.
+// A cheap clock that shows how long a request had gone unanswered when it was dropped. Never use it
+// for validity.
 #[cfg(feature = "redis")]
 pub(crate) use crate::sys::coarse_now;
 
@@ -42,17 +42,19 @@ pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The clock that redsync reads and sleeps on. It alone decides whether a lock is valid.
 ///
 /// SAFETY RULE (protocol §2): [`now`](Clock::now) is monotonic, counts the time that the machine is
-/// suspended, and is not the wall clock. Use [`SystemClock`]. Other clocks are for tests and simulations.
+/// suspended, and is not the wall clock. Use [`SystemClock`]. Other clocks are for tests and
+/// simulations.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// The time now.
     fn now(&self) -> Instant;
 
-    /// The wall clock, in microseconds since 1970. It orders waiters by their arrival. It never decides
-    /// whether a lock is valid.
+    /// The wall clock, in microseconds since 1970. It orders waiters by their arrival. It never
+    /// decides whether a lock is valid.
     fn wall_micros(&self) -> u64;
 
-    /// Completes when [`now`](Clock::now) is at or past `deadline`, and never before. If the deadline passes
-    /// while the machine is suspended, the sleep completes as soon as the machine resumes.
+    /// Completes when [`now`](Clock::now) is at or past `deadline`, and never before. If the
+    /// deadline passes while the machine is suspended, the sleep completes as soon as the machine
+    /// resumes.
     fn sleep_until(&self, deadline: Instant) -> Sleep;
 
     /// False if the wall clock never jumps, so that a long sleep need not read it again and again.
@@ -63,7 +65,11 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 }
 
 /// Runs `work` until `end`, if there is one. `None` if the time is over first.
-pub(crate) async fn until<W: Future>(clock: &dyn Clock, end: Option<Instant>, work: W) -> Option<W::Output> {
+pub(crate) async fn until<W: Future>(
+    clock: &dyn Clock,
+    end: Option<Instant>,
+    work: W,
+) -> Option<W::Output> {
     let over = async {
         match end {
             Some(end) => clock.sleep_until(end).await,
@@ -79,8 +85,8 @@ pub(crate) async fn until<W: Future>(clock: &dyn Clock, end: Option<Instant>, wo
 
 /// The tasks that sleep on a clock, in the order of their deadlines.
 ///
-/// Every method returns the wakers that it removes. The caller wakes or drops them after it has released its
-/// lock, because dropping a waker may drop a task with other sleeps.
+/// Every method returns the wakers that it removes. The caller wakes or drops them after it has
+/// released its lock, because dropping a waker may drop a task with other sleeps.
 #[derive(Debug, Default)]
 struct Sleepers {
     next: u64,
@@ -95,12 +101,20 @@ struct Sleeper {
 }
 
 impl Sleepers {
-    /// Makes `waker` the one that `sleeper` wakes at `deadline`. Adds the sleeper if it is new or was
-    /// removed.
-    fn set(&mut self, sleeper: &mut Option<Sleeper>, deadline: Instant, waker: &Waker) -> Option<Waker> {
+    /// Makes `waker` the one that `sleeper` wakes at `deadline`. Adds the sleeper if it is new or
+    /// was removed.
+    fn set(
+        &mut self,
+        sleeper: &mut Option<Sleeper>,
+        deadline: Instant,
+        waker: &Waker,
+    ) -> Option<Waker> {
         let sleeper = *sleeper.get_or_insert_with(|| {
             self.next += 1;
-            Sleeper { deadline, number: self.next }
+            Sleeper {
+                deadline,
+                number: self.next,
+            }
         });
         match self.wakers.get_mut(&sleeper) {
             Some(present) if present.will_wake(waker) => None,

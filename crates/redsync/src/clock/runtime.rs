@@ -8,19 +8,21 @@ use tokio::time;
 use super::{Clock, Sleep, SystemClock};
 use crate::protocol::Instant;
 
-/// The clock of a tokio runtime, for tests with paused time, such as `#[tokio::test(start_paused = true)]`.
+/// The clock of a tokio runtime, for tests with paused time, such as
+/// `#[tokio::test(start_paused = true)]`.
 ///
-/// An async client uses this clock automatically if it is built while time is paused, and each of its nodes
-/// is the URL `memory:` or a [`MemoryNode::new`](crate::node::MemoryNode::new). If the test wraps its nodes
-/// or pauses time later, pass the clock to both [`Builder::clock`](crate::Builder::clock) and
+/// An async client uses this clock automatically if it is built while time is paused, and each of
+/// its nodes is the URL `memory:` or a [`MemoryNode::new`](crate::node::MemoryNode::new). If the
+/// test wraps its nodes or pauses time later, pass the clock to both
+/// [`Builder::clock`](crate::Builder::clock) and
 /// [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock).
 ///
-/// A node keeps the time of its first client, and later clients follow it. Three kinds of client cannot: a
-/// blocking one, one with an explicit clock, and one that also has nodes on real time. Do not add them to a
-/// node on paused time, or two may hold one lock.
+/// A node keeps the time of its first client, and later clients follow it. Three kinds of client
+/// cannot: a blocking one, one with an explicit clock, and one that also has nodes on real time. Do
+/// not add them to a node on paused time, or two may hold one lock.
 ///
-/// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count the time
-/// that the machine is suspended. Its sleeps need a runtime with timers.
+/// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count
+/// the time that the machine is suspended. Its sleeps need a runtime with timers.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
@@ -47,7 +49,8 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
-    /// The clock of the caller's runtime. Made outside of a runtime, it follows the runtime that reads it.
+    /// The clock of the caller's runtime. Made outside of a runtime, it follows the runtime that
+    /// reads it.
     pub fn new() -> Self {
         Self {
             runtime: Handle::try_current().ok(),
@@ -84,7 +87,8 @@ impl Clock for TokioClock {
     }
 
     fn wall_micros(&self) -> u64 {
-        self.wall_micros.saturating_add(u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX))
+        self.wall_micros
+            .saturating_add(u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
     fn may_be_set(&self) -> bool {

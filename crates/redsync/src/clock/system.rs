@@ -8,13 +8,13 @@ use crate::sys;
 
 /// The machine's monotonic clock, which counts suspended time.
 ///
-/// `CLOCK_BOOTTIME` on Linux and Android, `CLOCK_MONOTONIC_RAW` on macOS, and the performance counter on
-/// Windows. Rust's [`std::time::Instant`] stops during suspend on Linux and macOS: a lock judged by it looks
-/// valid after its expiry. Other systems use `CLOCK_MONOTONIC`. On FreeBSD that stops too, so do not suspend
-/// a machine that holds locks there.
+/// `CLOCK_BOOTTIME` on Linux and Android, `CLOCK_MONOTONIC_RAW` on macOS, and the performance
+/// counter on Windows. Rust's [`std::time::Instant`] stops during suspend on Linux and macOS: a
+/// lock judged by it looks valid after its expiry. Other systems use `CLOCK_MONOTONIC`. On FreeBSD
+/// that stops too, so do not suspend a machine that holds locks there.
 ///
-/// One thread of the process wakes sleepers, so they need no timers of a runtime. After a resume it does so
-/// at once on Linux and Android, and within 200 ms elsewhere.
+/// One thread of the process wakes sleepers, so they need no timers of a runtime. After a resume it
+/// does so at once on Linux and Android, and within 200 ms elsewhere.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -23,10 +23,15 @@ impl Clock for SystemClock {
         sys::now()
     }
 
-    #[expect(clippy::disallowed_types, reason = "gives the order of callers, never validity")]
+    #[expect(
+        clippy::disallowed_types,
+        reason = "gives the order of callers, never validity"
+    )]
     fn wall_micros(&self) -> u64 {
         let since = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
-        since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+        since.map_or(0, |since| {
+            u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+        })
     }
 
     fn sleep_until(&self, deadline: Instant) -> Sleep {
@@ -37,8 +42,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// Sleeps by the runtime's timers, which stop while the machine is suspended. So it sleeps in short slices,
-/// and ends at most one slice late after a resume.
+/// Sleeps by the runtime's timers, which stop while the machine is suspended. So it sleeps in short
+/// slices, and ends at most one slice late after a resume.
 async fn in_slices(deadline: Instant) {
     const SLICE: Duration = Duration::from_secs(1);
     loop {
@@ -52,10 +57,10 @@ async fn in_slices(deadline: Instant) {
 
 /// Wakes sleepers by a timer that counts suspended time.
 ///
-/// The timers of async runtimes stop while the machine is suspended: a sleep with a minute left still has a
-/// minute left after the resume. But a client must notice a lost lock as soon as the machine resumes. So one
-/// thread of the process waits on the system's `Timer`, which fires at the resume if its deadline passed
-/// during the suspend.
+/// The timers of async runtimes stop while the machine is suspended: a sleep with a minute left
+/// still has a minute left after the resume. But a client must notice a lost lock as soon as the
+/// machine resumes. So one thread of the process waits on the system's `Timer`, which fires at the
+/// resume if its deadline passed during the suspend.
 mod alarm {
     use std::future::Future;
     use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -76,14 +81,14 @@ mod alarm {
 
     struct State {
         sleepers: Sleepers,
-        /// When the timer fires. That may be earlier than necessary, because a sleeper that is dropped does
-        /// not set it again.
+        /// When the timer fires. That may be earlier than necessary, because a sleeper that is
+        /// dropped does not set it again.
         set_for: Instant,
     }
 
     impl Alarm {
-        /// The process's alarm, which starts at the first call. `None` if the system gives no timer or no
-        /// thread.
+        /// The process's alarm, which starts at the first call. `None` if the system gives no timer
+        /// or no thread.
         pub(super) fn of_this_process() -> Option<&'static Self> {
             static ALARM: PerProcess<Option<&'static Alarm>> = PerProcess::new();
             *ALARM.get_or_init(|| Self::start().ok())
@@ -91,19 +96,33 @@ mod alarm {
 
         fn start() -> io::Result<&'static Self> {
             let timer = Timer::new()?;
-            let state = State { sleepers: Sleepers::default(), set_for: Instant::from_nanos(u64::MAX) };
-            let alarm: &'static Self = Box::leak(Box::new(Self { timer, state: Mutex::new(state) }));
-            thread::Builder::new().name("redsync-clock".into()).stack_size(STACK).spawn(|| alarm.run())?;
+            let state = State {
+                sleepers: Sleepers::default(),
+                set_for: Instant::from_nanos(u64::MAX),
+            };
+            let alarm: &'static Self = Box::leak(Box::new(Self {
+                timer,
+                state: Mutex::new(state),
+            }));
+            thread::Builder::new()
+                .name("redsync-clock".into())
+                .stack_size(STACK)
+                .spawn(|| alarm.run())?;
             Ok(alarm)
         }
 
         pub(super) fn sleep_until(&'static self, deadline: Instant) -> Sleep {
-            Box::pin(Sleeping { alarm: self, deadline, sleeper: None })
+            Box::pin(Sleeping {
+                alarm: self,
+                deadline,
+                sleeper: None,
+            })
         }
 
         fn run(&self) {
             loop {
-                // A signal can interrupt this. No sleeper is due then, and the check below does no harm.
+                // A signal can interrupt this. No sleeper is due then, and the check below does no
+                // harm.
                 self.timer.wait();
                 let woken = {
                     let mut state = self.state.lock();
@@ -147,7 +166,9 @@ mod alarm {
                 return Poll::Ready(());
             }
             let mut state = alarm.state.lock();
-            let former = state.sleepers.set(&mut self.sleeper, deadline, context.waker());
+            let former = state
+                .sleepers
+                .set(&mut self.sleeper, deadline, context.waker());
             if deadline < state.set_for {
                 alarm.set(&mut state, deadline);
             }
@@ -191,12 +212,20 @@ mod tests {
                 let (told, woken) = mpsc::channel();
                 let waker = Waker::from(std::sync::Arc::new(Told(told)));
                 let mut sleep = SystemClock.sleep_until(deadline);
-                while sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-                    woken.recv_timeout(Duration::from_secs(10)).expect("it is woken");
+                while sleep
+                    .as_mut()
+                    .poll(&mut Context::from_waker(&waker))
+                    .is_pending()
+                {
+                    woken
+                        .recv_timeout(Duration::from_secs(10))
+                        .expect("it is woken");
                 }
                 assert!(SystemClock.now() >= deadline);
             })
         });
-        sleepers.into_iter().for_each(|sleeper| sleeper.join().unwrap());
+        sleepers
+            .into_iter()
+            .for_each(|sleeper| sleeper.join().unwrap());
     }
 }

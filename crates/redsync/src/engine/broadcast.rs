@@ -1,8 +1,8 @@
 //! Sends one request to several nodes at once, and decides as soon as the replies allow it.
 //!
-//! [`Answers`] yields each node's reply or time-out as it arrives, and a [`QuorumCall`] counts the replies as
-//! votes. Neither borrows anything, so a background task can wait for the slow nodes after the caller has its
-//! result.
+//! [`Answers`] yields each node's reply or time-out as it arrives, and a [`QuorumCall`] counts the
+//! replies as votes. Neither borrows anything, so a background task can wait for the slow nodes
+//! after the caller has its result.
 
 use std::future::{Future, poll_fn};
 use std::mem::take;
@@ -21,8 +21,8 @@ use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 pub(crate) type Returned<T> = Result<T, NodeError>;
 
 impl Engine {
-    /// Prepares a request to the nodes with the indexes `voters`. The `timeout` runs from now, but nothing is
-    /// sent until the first reply is awaited.
+    /// Prepares a request to the nodes with the indexes `voters`. The `timeout` runs from now, but
+    /// nothing is sent until the first reply is awaited.
     pub(crate) fn broadcast<T, F: Future<Output = Result<T, NodeFault>> + Send + 'static>(
         self: &Arc<Self>,
         kind: RequestKind,
@@ -31,9 +31,21 @@ impl Engine {
         send: impl Fn(Arc<dyn Node>) -> F,
     ) -> Answers<T> {
         let started = self.clock.now();
-        let prepare = |index| (index, Request::Open(Box::pin(send(Arc::clone(&self.nodes[index])))));
+        let prepare = |index| {
+            (
+                index,
+                Request::Open(Box::pin(send(Arc::clone(&self.nodes[index])))),
+            )
+        };
         let requests = voters.into_iter().map(prepare).collect();
-        Answers { engine: Arc::clone(self), requests, kind, started, timeout, timer: None }
+        Answers {
+            engine: Arc::clone(self),
+            requests,
+            kind,
+            started,
+            timeout,
+            timer: None,
+        }
     }
 
     /// Prepares a request that inspects the lock `name`.
@@ -52,9 +64,13 @@ impl Engine {
 
 /// Reads for how long `node` has kept its leases, if that `matters`.
 ///
-/// SAFETY RULE (protocol §10): call this after the reply that depends on it. A restart in between then only
-/// lowers the uptime.
-pub(crate) async fn uptime_if(matters: bool, node: &dyn Node, name: &LockName) -> Result<Uptime, NodeFault> {
+/// SAFETY RULE (protocol §10): call this after the reply that depends on it. A restart in between
+/// then only lowers the uptime.
+pub(crate) async fn uptime_if(
+    matters: bool,
+    node: &dyn Node,
+    name: &LockName,
+) -> Result<Uptime, NodeFault> {
     match matters {
         true => node.uptime(name).await.map_err(NodeFault::perhaps_applied),
         false => Ok(Uptime::Unbroken),
@@ -86,30 +102,46 @@ impl<T> Answers<T> {
         poll_fn(|context| self.poll_next(context))
     }
 
-    /// Waits for the remaining replies and discards them. A dropped request would count as unanswered, which
-    /// may cost its connection.
+    /// Waits for the remaining replies and discards them. A dropped request would count as
+    /// unanswered, which may cost its connection.
     pub(crate) async fn finish(mut self) {
         while self.next().await.is_some() {}
     }
 
     /// Counts the replies as votes on `operation`. A node that gets no request votes "not held".
-    pub(crate) fn quorum_call<H: OnReply<T>>(self, operation: Operation, on_reply: H) -> QuorumCall<T, H> {
+    pub(crate) fn quorum_call<H: OnReply<T>>(
+        self,
+        operation: Operation,
+        on_reply: H,
+    ) -> QuorumCall<T, H> {
         let mut count = Count::new(operation, self.engine.quorum);
         if self.requests.len() < self.engine.nodes.len() {
             for (index, node) in self.engine.nodes.iter().enumerate() {
                 if self.requests.iter().all(|(other, _)| *other != index) {
-                    count.add(Err(NodeError::NotHeld { node: node.to_string() }));
+                    count.add(Err(NodeError::NotHeld {
+                        node: node.to_string(),
+                    }));
                 }
             }
         }
-        QuorumCall { answers: self, on_reply, count }
+        QuorumCall {
+            answers: self,
+            on_reply,
+            count,
+        }
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<(usize, Returned<T>)>> {
         if let Some(returned) = self.take_returned() {
             return Poll::Ready(Some(returned));
         }
-        let Self { engine, kind, started, timeout, .. } = self;
+        let Self {
+            engine,
+            kind,
+            started,
+            timeout,
+            ..
+        } = self;
         let returned = |index: usize, reply: Returned<T>| {
             let took = engine.clock.now().saturating_since(*started);
             if reply.is_ok() {
@@ -124,17 +156,28 @@ impl<T> Answers<T> {
             if let Request::Open(reply) = request
                 && let Poll::Ready(reply) = reply.as_mut().poll(context)
             {
-                let named = |source| NodeError::Failed { node: engine.nodes[*index].to_string(), source };
+                let named = |source| NodeError::Failed {
+                    node: engine.nodes[*index].to_string(),
+                    source,
+                };
                 (*request, is_waiting) = (returned(*index, reply.map_err(named)), false);
             }
         }
         if is_waiting {
             // The timer is created lazily, so that it does not delay the requests.
-            let timer = self.timer.get_or_insert_with(|| engine.clock.sleep_until(*started + *timeout));
+            let timer = self
+                .timer
+                .get_or_insert_with(|| engine.clock.sleep_until(*started + *timeout));
             ready!(timer.as_mut().poll(context));
             for (index, request) in &mut self.requests {
                 let node = engine.nodes[*index].to_string();
-                *request = returned(*index, Err(NodeError::Timeout { node, after: *timeout }));
+                *request = returned(
+                    *index,
+                    Err(NodeError::Timeout {
+                        node,
+                        after: *timeout,
+                    }),
+                );
             }
         }
         Poll::Ready(self.take_returned())
@@ -142,7 +185,10 @@ impl<T> Answers<T> {
 
     /// Takes a reply that has already arrived.
     fn take_returned(&mut self) -> Option<(usize, Returned<T>)> {
-        let at = self.requests.iter().position(|(_, request)| matches!(request, Request::Returned(_)))?;
+        let at = self
+            .requests
+            .iter()
+            .position(|(_, request)| matches!(request, Request::Returned(_)))?;
         match self.requests.remove(at) {
             (index, Request::Returned(returned)) => Some((index, returned)),
             (_, Request::Open(_)) => None,
@@ -151,7 +197,10 @@ impl<T> Answers<T> {
 }
 
 /// Gets a node's index and reply, records the reply, and returns the node's vote.
-pub(crate) trait OnReply<T>: FnMut(usize, Returned<T>) -> Returned<()> + Send + 'static {}
+pub(crate) trait OnReply<T>:
+    FnMut(usize, Returned<T>) -> Returned<()> + Send + 'static
+{
+}
 
 impl<T, H: FnMut(usize, Returned<T>) -> Returned<()> + Send + 'static> OnReply<T> for H {}
 
@@ -163,7 +212,8 @@ pub(crate) struct QuorumCall<T, H> {
 }
 
 impl<T, H: OnReply<T>> QuorumCall<T, H> {
-    /// Counts the next reply, and returns the index of its node. `None` after the last one. Cancel safe.
+    /// Counts the next reply, and returns the index of its node. `None` after the last one. Cancel
+    /// safe.
     pub(crate) async fn next(&mut self) -> Option<usize> {
         let (index, returned) = self.answers.next().await?;
         self.count.add((self.on_reply)(index, returned));
@@ -215,7 +265,11 @@ pub(crate) struct Count {
 
 impl Count {
     pub(crate) const fn new(operation: Operation, quorum: Quorum) -> Self {
-        Self { operation, tally: Tally::new(quorum), errors: Vec::new() }
+        Self {
+            operation,
+            tally: Tally::new(quorum),
+            errors: Vec::new(),
+        }
     }
 
     /// Counts one node's vote.
@@ -234,46 +288,63 @@ impl Count {
         self.tally.verdict()
     }
 
-    /// True if the `outstanding` replies can change neither the result nor, after a failure, the kind of
-    /// error.
+    /// True if the `outstanding` replies can change neither the result nor, after a failure, the
+    /// kind of error.
     fn is_decided(&self, outstanding: usize) -> bool {
         let tolerated = self.tally.quorum().tolerated();
         match self.tally.verdict() {
             Verdict::Reached => true,
             Verdict::Open => false,
             Verdict::OutOfReach => {
-                self.deciding_errors() > tolerated || self.deciding_errors() + outstanding <= tolerated
+                self.deciding_errors() > tolerated
+                    || self.deciding_errors() + outstanding <= tolerated
             }
         }
     }
 
     /// Takes the errors if the majority was missed.
     ///
-    /// Acquiring returns "no quorum" if so many nodes failed that no majority could answer, else "taken".
-    /// Extending and releasing return "taken" or "expired" if so many nodes deny the lease that it has no
-    /// majority, whatever the silent nodes would answer. Otherwise they return "no quorum", because the state
-    /// is unknown.
+    /// Acquiring returns "no quorum" if so many nodes failed that no majority could answer, else
+    /// "taken". Extending and releasing return "taken" or "expired" if so many nodes deny the lease
+    /// that it has no majority, whatever the silent nodes would answer. Otherwise they return "no
+    /// quorum", because the state is unknown.
     pub(crate) fn result(&mut self, name: &LockName) -> Result<(), Error> {
         if self.verdict() == Verdict::Reached {
             return Ok(());
         }
-        let is_taken = self.errors.iter().any(|error| matches!(error, NodeError::Taken { .. }));
+        let is_taken = self
+            .errors
+            .iter()
+            .any(|error| matches!(error, NodeError::Taken { .. }));
         let is_decisive = self.deciding_errors() > self.tally.quorum().tolerated();
-        let (operation, total, nodes) = (self.operation, self.tally.quorum().nodes(), take(&mut self.errors));
+        let (operation, total, nodes) = (
+            self.operation,
+            self.tally.quorum().nodes(),
+            take(&mut self.errors),
+        );
         let name = name.clone();
         Err(match (operation, is_decisive) {
             (Operation::Lock, false) => Error::taken(name, operation, nodes),
-            (Operation::Lock, true) | (_, false) => Error::no_quorum(Some(name), operation, total, nodes),
+            (Operation::Lock, true) | (_, false) => {
+                Error::no_quorum(Some(name), operation, total, nodes)
+            }
             (_, true) if is_taken => Error::taken(name, operation, nodes),
-            (_, true) => Error::AlreadyExpired { name, operation, nodes },
+            (_, true) => Error::AlreadyExpired {
+                name,
+                operation,
+                nodes,
+            },
         })
     }
 
-    /// Counts the errors that decide the kind of failure: failed nodes when acquiring, denials when extending
-    /// or releasing.
+    /// Counts the errors that decide the kind of failure: failed nodes when acquiring, denials when
+    /// extending or releasing.
     fn deciding_errors(&self) -> usize {
         let is_lock = self.operation == Operation::Lock;
-        self.errors.iter().filter(|error| error.is_answer() != is_lock).count()
+        self.errors
+            .iter()
+            .filter(|error| error.is_answer() != is_lock)
+            .count()
     }
 }
 
@@ -295,43 +366,92 @@ mod tests {
             let node = String::from("node");
             count.add(match reply {
                 Reply::Yes => Ok(()),
-                Reply::Taken => {
-                    Err(NodeError::Taken { node, holder: Holder::new("other", TimeLeft::Unknown) })
-                }
+                Reply::Taken => Err(NodeError::Taken {
+                    node,
+                    holder: Holder::new("other", TimeLeft::Unknown),
+                }),
                 Reply::Gone => Err(NodeError::NotHeld { node }),
-                Reply::Nothing => Err(NodeError::Timeout { node, after: Duration::from_secs(1) }),
+                Reply::Nothing => Err(NodeError::Timeout {
+                    node,
+                    after: Duration::from_secs(1),
+                }),
             });
         }
-        count.result(&LockName::new("name").unwrap()).err().map(|error| error.kind())
+        count
+            .result(&LockName::new("name").unwrap())
+            .err()
+            .map(|error| error.kind())
     }
 
     #[test]
     fn acquiring_returns_taken_if_a_majority_could_answer() {
         use crate::error::ErrorKind::{NoQuorum, Taken};
-        assert_eq!(failure(Operation::Lock, &[Reply::Yes, Reply::Taken, Reply::Nothing]), Some(Taken));
-        assert_eq!(failure(Operation::Lock, &[Reply::Taken, Reply::Nothing, Reply::Nothing]), Some(NoQuorum));
-        assert_eq!(failure(Operation::Lock, &[Reply::Yes, Reply::Taken]), Some(Taken));
-        assert_eq!(failure(Operation::Lock, &[Reply::Yes, Reply::Nothing]), Some(NoQuorum));
-        assert_eq!(failure(Operation::Lock, &[Reply::Yes, Reply::Yes, Reply::Taken]), None);
+        assert_eq!(
+            failure(Operation::Lock, &[Reply::Yes, Reply::Taken, Reply::Nothing]),
+            Some(Taken)
+        );
+        assert_eq!(
+            failure(
+                Operation::Lock,
+                &[Reply::Taken, Reply::Nothing, Reply::Nothing]
+            ),
+            Some(NoQuorum)
+        );
+        assert_eq!(
+            failure(Operation::Lock, &[Reply::Yes, Reply::Taken]),
+            Some(Taken)
+        );
+        assert_eq!(
+            failure(Operation::Lock, &[Reply::Yes, Reply::Nothing]),
+            Some(NoQuorum)
+        );
+        assert_eq!(
+            failure(Operation::Lock, &[Reply::Yes, Reply::Yes, Reply::Taken]),
+            None
+        );
     }
 
     #[test]
     fn extending_and_releasing_return_expired_only_if_that_is_certain() {
         use crate::error::ErrorKind::{AlreadyExpired, NoQuorum, Taken};
-        assert_eq!(failure(Operation::Unlock, &[Reply::Yes, Reply::Gone, Reply::Nothing]), Some(NoQuorum));
         assert_eq!(
-            failure(Operation::Unlock, &[Reply::Nothing, Reply::Gone, Reply::Gone]),
+            failure(
+                Operation::Unlock,
+                &[Reply::Yes, Reply::Gone, Reply::Nothing]
+            ),
+            Some(NoQuorum)
+        );
+        assert_eq!(
+            failure(
+                Operation::Unlock,
+                &[Reply::Nothing, Reply::Gone, Reply::Gone]
+            ),
             Some(AlreadyExpired)
         );
-        assert_eq!(failure(Operation::Extend, &[Reply::Yes, Reply::Gone, Reply::Gone]), Some(AlreadyExpired));
-        assert_eq!(failure(Operation::Extend, &[Reply::Taken, Reply::Gone, Reply::Yes]), Some(Taken));
-        assert_eq!(failure(Operation::Extend, &[Reply::Nothing, Reply::Nothing, Reply::Yes]), Some(NoQuorum));
+        assert_eq!(
+            failure(Operation::Extend, &[Reply::Yes, Reply::Gone, Reply::Gone]),
+            Some(AlreadyExpired)
+        );
+        assert_eq!(
+            failure(Operation::Extend, &[Reply::Taken, Reply::Gone, Reply::Yes]),
+            Some(Taken)
+        );
+        assert_eq!(
+            failure(
+                Operation::Extend,
+                &[Reply::Nothing, Reply::Nothing, Reply::Yes]
+            ),
+            Some(NoQuorum)
+        );
     }
 
     #[test]
     fn a_count_is_decided_once_the_kind_of_failure_is_certain() {
         let mut count = Count::new(Operation::Lock, Quorum::of(5).unwrap());
-        let silent = || NodeError::Timeout { node: "node".into(), after: Duration::ZERO };
+        let silent = || NodeError::Timeout {
+            node: "node".into(),
+            after: Duration::ZERO,
+        };
         count.add(Err(silent()));
         count.add(Err(silent()));
         count.add(Err(NodeError::Taken {

@@ -1,5 +1,5 @@
-//! Identifies the task or thread that calls redsync. Each guard records its caller, so redsync can detect a
-//! caller that waits for a lock that it holds itself.
+//! Identifies the task or thread that calls redsync. Each guard records its caller, so redsync can
+//! detect a caller that waits for a lock that it holds itself.
 
 use std::hash::{Hash, Hasher};
 use std::thread;
@@ -22,7 +22,9 @@ impl Caller {
     /// The thread that is blocked on this task in the blocking interface, or else the
     /// [current](Self::current) caller.
     pub(crate) fn waiting() -> Self {
-        BLOCKED.try_with(|thread| *thread).unwrap_or_else(|_| Self::current())
+        BLOCKED
+            .try_with(|thread| *thread)
+            .unwrap_or_else(|_| Self::current())
     }
 
     /// Runs `future` for this caller, which is blocked meanwhile.
@@ -53,7 +55,9 @@ struct Number(u64);
 
 impl Hasher for Number {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(self.0 << 8 | u64::from(*byte)));
+        bytes
+            .iter()
+            .for_each(|byte| self.write_u64(self.0 << 8 | u64::from(*byte)));
     }
 
     fn write_u64(&mut self, number: u64) {
@@ -73,7 +77,14 @@ mod tests {
     async fn tasks_and_threads_differ() {
         let task = || async { tokio::spawn(async { Caller::current() }).await.unwrap() };
         let thread = || thread::spawn(Caller::current).join().unwrap();
-        let all = [Caller::NONE, Caller::current(), task().await, task().await, thread(), thread()];
+        let all = [
+            Caller::NONE,
+            Caller::current(),
+            task().await,
+            task().await,
+            thread(),
+            thread(),
+        ];
         for (number, caller) in all.iter().enumerate() {
             assert!(!all[..number].contains(caller), "{all:?}");
         }

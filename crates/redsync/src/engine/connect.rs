@@ -1,8 +1,9 @@
-//! Connects to the nodes before a request, and keeps a try within the limit of its wait (protocol §6).
+//! Connects to the nodes before a request, and keeps a try within the limit of its wait
+//! (protocol §6).
 //!
-//! A wait's limit is a deadline. But it must not cost the caller a free lock on a server that is merely far
-//! away. So in the first try, each step gets a few of that server's measured round trips, even after the
-//! deadline. A server that has never answered gets none.
+//! A wait's limit is a deadline. But it must not cost the caller a free lock on a server that is
+//! merely far away. So in the first try, each step gets a few of that server's measured round
+//! trips, even after the deadline. A server that has never answered gets none.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,14 +23,18 @@ use crate::wait::TryLimit;
 impl Engine {
     /// True if a majority of the nodes has a connection for requests about the lock `name`.
     pub(crate) fn is_connected(&self, name: Option<&LockName>) -> bool {
-        self.nodes.iter().filter(|node| node.connecting(name).is_some()).count() <= self.quorum.tolerated()
+        self.nodes
+            .iter()
+            .filter(|node| node.connecting(name).is_some())
+            .count()
+            <= self.quorum.tolerated()
     }
 
-    /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting in the
-    /// background.
+    /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting
+    /// in the background.
     ///
-    /// Call this before a request, so that connecting counts neither against its time-out nor against the
-    /// validity. Cancel safe.
+    /// Call this before a request, so that connecting counts neither against its time-out nor
+    /// against the validity. Cancel safe.
     pub(crate) async fn connect(&self, name: Option<&LockName>) {
         if !self.is_connected(name) {
             self.try_connect(name).await;
@@ -38,9 +43,16 @@ impl Engine {
 
     /// As [`connect`](Self::connect). Returns the faults of the nodes that have failed meanwhile.
     pub(crate) async fn try_connect(&self, name: Option<&LockName>) -> Vec<NodeFault> {
-        let connecting = self.nodes.iter().zip(&self.paces).filter_map(|(node, pace)| {
-            Some(Box::pin(Pace::scope(Some(Arc::clone(pace)), node.connecting(name)?)))
-        });
+        let connecting = self
+            .nodes
+            .iter()
+            .zip(&self.paces)
+            .filter_map(|(node, pace)| {
+                Some(Box::pin(Pace::scope(
+                    Some(Arc::clone(pace)),
+                    node.connecting(name)?,
+                )))
+            });
         let mut connecting: Vec<_> = connecting.collect();
         let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
 
@@ -54,7 +66,11 @@ impl Engine {
                 }
                 Poll::Pending => true,
             });
-            if missing == 0 || connecting.len() < missing { Poll::Ready(()) } else { Poll::Pending }
+            if missing == 0 || connecting.len() < missing {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
 
@@ -62,21 +78,40 @@ impl Engine {
     }
 
     /// As [`connect`](Self::connect), for a try. Fails if its `limit` comes first.
-    pub(crate) async fn connect_within(&self, settings: &Settings, limit: TryLimit) -> Result<(), Error> {
+    pub(crate) async fn connect_within(
+        &self,
+        settings: &Settings,
+        limit: TryLimit,
+    ) -> Result<(), Error> {
         let (name, began) = (Some(&settings.name), self.clock.now());
         let mut connecting = pin!(self.connect(name));
         let mut end = limit.end();
-        while until(&*self.clock, end, &mut connecting).await.is_none() && !self.is_connected(name) {
+        while until(&*self.clock, end, &mut connecting).await.is_none() && !self.is_connected(name)
+        {
             let now = self.clock.now();
             let after = now.saturating_since(began);
-            let missing = self.everyone().filter(|index| self.nodes[*index].connecting(name).is_some());
+            let missing = self
+                .everyone()
+                .filter(|index| self.nodes[*index].connecting(name).is_some());
             let patience_left = |pace: &Pace| {
-                pace.patience().min(settings.timeout()).saturating_sub(pace.since_last_step().min(after))
+                pace.patience()
+                    .min(settings.timeout())
+                    .saturating_sub(pace.since_last_step().min(after))
             };
-            let left = missing.clone().map(|index| patience_left(&self.paces[index])).max();
+            let left = missing
+                .clone()
+                .map(|index| patience_left(&self.paces[index]))
+                .max();
             let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
-                let late = |index: usize| NodeError::Timeout { node: self.nodes[index].to_string(), after };
-                return Err(self.no_quorum(name.cloned(), Operation::Lock, missing.map(late).collect()));
+                let late = |index: usize| NodeError::Timeout {
+                    node: self.nodes[index].to_string(),
+                    after,
+                };
+                return Err(self.no_quorum(
+                    name.cloned(),
+                    Operation::Lock,
+                    missing.map(late).collect(),
+                ));
             };
             end = Some(now + left);
         }
@@ -86,7 +121,11 @@ impl Engine {
     /// How long the next request of a try may take, as far as its `limit` goes.
     pub(crate) fn time_for(&self, settings: &Settings, limit: TryLimit) -> Duration {
         let left = self.time_until(limit.end());
-        if left < settings.timeout() { left.max(self.patience(settings, limit)) } else { left }
+        if left < settings.timeout() {
+            left.max(self.patience(settings, limit))
+        } else {
+            left
+        }
     }
 
     /// How long a majority may take to answer a request of the first try, even after the deadline.
@@ -95,12 +134,18 @@ impl Engine {
         // A node that has never answered says nothing about the others.
         patience.retain(|patience| limit.is_first() && !patience.is_zero());
         patience.sort_unstable();
-        patience.get(self.quorum.majority() - 1).map_or(Duration::ZERO, |own| settings.timeout().min(*own))
+        patience
+            .get(self.quorum.majority() - 1)
+            .map_or(Duration::ZERO, |own| settings.timeout().min(*own))
     }
 
-    /// Connects for a try, if that is necessary. Returns true if the try uses connections from before, which
-    /// the network may have dropped in silence.
-    pub(crate) async fn connect_for_try(&self, settings: &Settings, limit: TryLimit) -> Result<bool, Error> {
+    /// Connects for a try, if that is necessary. Returns true if the try uses connections from
+    /// before, which the network may have dropped in silence.
+    pub(crate) async fn connect_for_try(
+        &self,
+        settings: &Settings,
+        limit: TryLimit,
+    ) -> Result<bool, Error> {
         if self.is_connected(Some(&settings.name)) {
             return Ok(true);
         }
@@ -109,8 +154,8 @@ impl Engine {
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
     }
 
-    /// True if a request that was `sent` has failed with `error` because its connections were dead, and new
-    /// ones are open now. The caller may then repeat it.
+    /// True if a request that was `sent` has failed with `error` because its connections were dead,
+    /// and new ones are open now. The caller may then repeat it.
     pub(crate) async fn has_reconnected(
         &self,
         settings: &Settings,
@@ -118,7 +163,9 @@ impl Engine {
         sent: Instant,
         error: &Error,
     ) -> bool {
-        let Error::NoQuorum { nodes, .. } = error else { return false };
+        let Error::NoQuorum { nodes, .. } = error else {
+            return false;
+        };
         let is_connected = || self.is_connected(Some(&settings.name));
         if self.time_until(limit.end()).is_zero() {
             return false;
@@ -128,7 +175,9 @@ impl Engine {
             let has_new_connection = |label: &str| {
                 let mut paces = self.nodes.iter().zip(&self.paces);
                 let waited = self.clock.now().saturating_since(sent);
-                paces.any(|(node, pace)| pace.has_connected_within(waited) && node.to_string() == label)
+                paces.any(|(node, pace)| {
+                    pace.has_connected_within(waited) && node.to_string() == label
+                })
             };
             return nodes.iter().any(|node| match node {
                 NodeError::Failed { source, .. } => source.kind() == FaultKind::Disconnected,
@@ -136,10 +185,17 @@ impl Engine {
                 _ => false,
             });
         }
-        // A node expects a new connection to take as long as the last one. After a silence, the path may be a
-        // new one, so it gets more time.
-        let was_silent = nodes.iter().any(|node| matches!(node, NodeError::Timeout { .. }));
-        let end = self.clock.now() + if was_silent { settings.timeout() / 2 } else { Duration::ZERO };
+        // A node expects a new connection to take as long as the last one. After a silence, the
+        // path may be a new one, so it gets more time.
+        let was_silent = nodes
+            .iter()
+            .any(|node| matches!(node, NodeError::Timeout { .. }));
+        let end = self.clock.now()
+            + if was_silent {
+                settings.timeout() / 2
+            } else {
+                Duration::ZERO
+            };
         while self.connect_within(settings, limit).await.is_ok() && !is_connected() {
             let next = self.clock.now() + RECONNECT_PAUSE;
             if next > limit.end().map_or(end, |limit| limit.min(end)) {

@@ -1,17 +1,20 @@
 //! When the lock of a dropped guard ends, and in which runtime its release runs (protocol §8).
 //!
-//! Work that is cut off may leave threads behind, such as those of `spawn_blocking` and `tokio::fs`. Tokio
-//! does not tell when they are done, but `main` returns only after them. So there are three rules:
+//! Work that is cut off may leave threads behind, such as those of `spawn_blocking` and
+//! `tokio::fs`. Tokio does not tell when they are done, but `main` returns only after them. So
+//! there are three rules:
 //!
-//! 1. After work that has ended, and for a guard that the program drops, the release is sent at once.
-//! 2. After work that was cut off, it is sent after [`CUT_OFF_GRACE`]. If the runtime closes first, or has
-//!    dropped the guard itself, the release waits for the exit of the process, or until the runtime's threads
-//!    are [known to be done](crate::runtime::closed).
-//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, the delay counts from
-//!    when the release would have been sent.
+//! 1. After work that has ended, and for a guard that the program drops, the release is sent at
+//!    once.
+//! 2. After work that was cut off, it is sent after [`CUT_OFF_GRACE`]. If the runtime closes first,
+//!    or has dropped the guard itself, the release waits for the exit of the process, or until the
+//!    runtime's threads are [known to be done](crate::runtime::closed).
+//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, the delay counts
+//!    from when the release would have been sent.
 //!
-//! Two functions without I/O decide all this: [`EndOfGuard::decide`] when a guard is dropped or unlocked, and
-//! [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of the file carries that out.
+//! Two functions without I/O decide all this: [`EndOfGuard::decide`] when a guard is dropped or
+//! unlocked, and [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of
+//! the file carries that out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +48,8 @@ pub(crate) enum Work {
 struct EndOfGuard {
     now: Instant,
     is_lost: bool,
-    /// True if no work can run any more: the guard is being unlocked, or the work's own thread drops it.
+    /// True if no work can run any more: the guard is being unlocked, or the work's own thread
+    /// drops it.
     has_work_ended: bool,
     /// When a `run` future was dropped before its work had ended.
     cut_off: Option<Instant>,
@@ -67,7 +71,8 @@ pub(crate) enum LeaseEnd {
 }
 
 impl EndOfGuard {
-    /// Decides how the lock ends. Also returns what is known about the work, which says when the request is sent.
+    /// Decides how the lock ends. Also returns what is known about the work, which says when the
+    /// request is sent.
     fn decide(self) -> (LeaseEnd, Work) {
         let cut_off = self.cut_off.filter(|_| !self.has_work_ended);
         let work = match cut_off {
@@ -77,9 +82,13 @@ impl EndOfGuard {
         };
 
         let delay_until = cut_off.map(|at| at + self.lock_delay);
-        let closed_until = self.hold_until.max(delay_until).filter(|until| self.now < *until);
+        let closed_until = self
+            .hold_until
+            .max(delay_until)
+            .filter(|until| self.now < *until);
         let end = match closed_until {
-            // The delay gives the former holder's writes time to finish, so nothing may free the lock earlier.
+            // The delay gives the former holder's writes time to finish, so nothing may free the
+            // lock earlier.
             _ if self.is_lost && !self.lock_delay.is_zero() => LeaseEnd::Expire,
             _ if self.is_lost => LeaseEnd::Release,
             Some(until) if closed_until == delay_until => LeaseEnd::DelayUntil(until),
@@ -133,7 +142,8 @@ impl TokenState {
         }
     }
 
-    /// Releases the token in the background, for attempts that failed or were dropped. Never blocks.
+    /// Releases the token in the background, for attempts that failed or were dropped. Never
+    /// blocks.
     pub(crate) fn abandon(self: &Arc<Self>) {
         self.release_in_background(Work::NotBegun, |_| {});
     }
@@ -141,7 +151,11 @@ impl TokenState {
     /// Decides how the lock ends if its guard ends now. Also returns whether the guard is lost.
     #[inline]
     pub(crate) fn plan_end(&self, has_work_ended: bool) -> (LeaseEnd, Work, bool) {
-        let hold_until = self.config.options().hold_at_least.map(|least| self.held_since() + least);
+        let hold_until = self
+            .config
+            .options()
+            .hold_at_least
+            .map(|least| self.held_since() + least);
         let now = self.engine.clock.now();
 
         let mut inner = self.lock();
@@ -150,12 +164,20 @@ impl TokenState {
         drop(inner);
 
         let lock_delay = self.lock_delay();
-        let (end, work) =
-            EndOfGuard { now, is_lost, has_work_ended, cut_off, lock_delay, hold_until }.decide();
+        let (end, work) = EndOfGuard {
+            now,
+            is_lost,
+            has_work_ended,
+            cut_off,
+            lock_delay,
+            hold_until,
+        }
+        .decide();
         (end, work, is_lost)
     }
 
-    /// Ends the lock of a dropped guard in the background, and records the outcome as an event. Never blocks.
+    /// Ends the lock of a dropped guard in the background, and records the outcome as an event.
+    /// Never blocks.
     pub(crate) fn abandon_guard(self: &Arc<Self>, has_work_ended: bool) {
         // A shutdown must find either the guard or its release.
         let _counted = self.engine.tasks.count_task();
@@ -165,10 +187,15 @@ impl TokenState {
         let lost = is_lost.then(|| Error::Lost(self.lost()));
         let hold = match end {
             LeaseEnd::Release => None,
-            LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until) => self.begin_minimum_hold(until),
+            LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until) => {
+                self.begin_minimum_hold(until)
+            }
             LeaseEnd::Expire => {
                 self.hand_on();
-                return events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
+                return events::released(
+                    &self.config.claim.name,
+                    lost.as_ref().map_or(Ok(&()), Err),
+                );
             }
         };
 
@@ -183,8 +210,8 @@ impl TokenState {
         hold.run(work, on_outcome);
     }
 
-    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an expiry. Nothing
-    /// waits for this, and it ends with the runtime.
+    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an
+    /// expiry. Nothing waits for this, and it ends with the runtime.
     fn hand_over_at(self: &Arc<Self>, opens: Instant) {
         let state = Arc::clone(self);
         self.engine.tasks.run_uncounted(async move {
@@ -198,12 +225,13 @@ impl TokenState {
     }
 }
 
-/// A background release in one of the program's runtimes. If that runtime drops it unfinished, it moves to
-/// the spare runtime: at once, or at the exit.
+/// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
+/// moves to the spare runtime: at once, or at the exit.
 pub(super) struct Ending<D: OnOutcome> {
     release: Option<BackgroundRelease<D>>,
     work: Work,
-    /// The end of the runtime waits for the rescued releases when it drops the last reference to this.
+    /// The end of the runtime waits for the rescued releases when it drops the last reference to
+    /// this.
     scope: Arc<RescueScope>,
 }
 
@@ -212,12 +240,24 @@ impl<D: OnOutcome> Ending<D> {
     pub(super) fn spawn(release: BackgroundRelease<D>, work: Work) {
         let state = Arc::clone(&release.state);
         let engine = &state.engine;
-        let scope = engine.rescues.scope(engine.tasks.runtime().map(|runtime| runtime.id()));
-        let sending = Self { release: Some(release), work, scope }.send();
+        let scope = engine
+            .rescues
+            .scope(engine.tasks.runtime().map(|runtime| runtime.id()));
+        let sending = Self {
+            release: Some(release),
+            work,
+            scope,
+        }
+        .send();
         let sending = engine.pending_releases.track(state.name(), sending);
-        let Work::CutOff(at) = work else { return engine.tasks.run(sending) };
+        let Work::CutOff(at) = work else {
+            return engine.tasks.run(sending);
+        };
         // The system's clock ends the pause too, because that of a test may stand still.
-        let (pause, end) = (engine.clock.sleep_until(at + CUT_OFF_GRACE), SystemClock.now() + CUT_OFF_GRACE);
+        let (pause, end) = (
+            engine.clock.sleep_until(at + CUT_OFF_GRACE),
+            SystemClock.now() + CUT_OFF_GRACE,
+        );
         engine.tasks.run(async move {
             until(&SystemClock, Some(end), pause).await;
             sending.await;
@@ -228,8 +268,8 @@ impl<D: OnOutcome> Ending<D> {
         self.work = Work::Ended;
         if let Some(release) = &mut self.release {
             release.send(None).await;
-            // The follow-up needs the rescue too: an ending runtime may close the connection on one worker
-            // while another still runs this task.
+            // The follow-up needs the rescue too: an ending runtime may close the connection on one
+            // worker while another still runs this task.
             release.follow_up().await;
         }
         self.release = None;
@@ -238,7 +278,9 @@ impl<D: OnOutcome> Ending<D> {
 
 impl<D: OnOutcome> Drop for Ending<D> {
     fn drop(&mut self) {
-        let Some(mut release) = self.release.take() else { return };
+        let Some(mut release) = self.release.take() else {
+            return;
+        };
         let state = Arc::clone(&release.state);
         state.expect_no_grants();
 
@@ -292,25 +334,93 @@ mod tests {
             lock_delay: Duration::ZERO,
             hold_until: None,
         };
-        let cut_off = EndOfGuard { cut_off: Some(at(990)), ..dropped };
+        let cut_off = EndOfGuard {
+            cut_off: Some(at(990)),
+            ..dropped
+        };
         let lock_delay = Duration::from_secs(2);
-        let delayed = EndOfGuard { lock_delay, ..cut_off };
+        let delayed = EndOfGuard {
+            lock_delay,
+            ..cut_off
+        };
         let just_cut_off = Work::CutOff(at(990));
 
         for (facts, expected) in [
             (dropped, (Release, Work::Unknown)),
-            (EndOfGuard { lock_delay, ..dropped }, (Release, Work::Unknown)),
-            (EndOfGuard { has_work_ended: true, ..delayed }, (Release, Work::Ended)),
+            (
+                EndOfGuard {
+                    lock_delay,
+                    ..dropped
+                },
+                (Release, Work::Unknown),
+            ),
+            (
+                EndOfGuard {
+                    has_work_ended: true,
+                    ..delayed
+                },
+                (Release, Work::Ended),
+            ),
             (cut_off, (Release, just_cut_off)),
-            (EndOfGuard { now: at(1_010), ..cut_off }, (Release, Work::Unknown)),
+            (
+                EndOfGuard {
+                    now: at(1_010),
+                    ..cut_off
+                },
+                (Release, Work::Unknown),
+            ),
             (delayed, (DelayUntil(at(2_990)), just_cut_off)),
-            (EndOfGuard { now: at(2_990), ..delayed }, (Release, Work::Unknown)),
-            (EndOfGuard { hold_until: Some(at(1_000)), ..dropped }, (Release, Work::Unknown)),
-            (EndOfGuard { hold_until: Some(at(5_000)), ..dropped }, (HoldUntil(at(5_000)), Work::Unknown)),
-            (EndOfGuard { hold_until: Some(at(5_000)), ..delayed }, (HoldUntil(at(5_000)), just_cut_off)),
-            (EndOfGuard { hold_until: Some(at(2_000)), ..delayed }, (DelayUntil(at(2_990)), just_cut_off)),
-            (EndOfGuard { is_lost: true, hold_until: Some(at(5_000)), ..dropped }, (Release, Work::Unknown)),
-            (EndOfGuard { is_lost: true, has_work_ended: true, ..delayed }, (Expire, Work::Ended)),
+            (
+                EndOfGuard {
+                    now: at(2_990),
+                    ..delayed
+                },
+                (Release, Work::Unknown),
+            ),
+            (
+                EndOfGuard {
+                    hold_until: Some(at(1_000)),
+                    ..dropped
+                },
+                (Release, Work::Unknown),
+            ),
+            (
+                EndOfGuard {
+                    hold_until: Some(at(5_000)),
+                    ..dropped
+                },
+                (HoldUntil(at(5_000)), Work::Unknown),
+            ),
+            (
+                EndOfGuard {
+                    hold_until: Some(at(5_000)),
+                    ..delayed
+                },
+                (HoldUntil(at(5_000)), just_cut_off),
+            ),
+            (
+                EndOfGuard {
+                    hold_until: Some(at(2_000)),
+                    ..delayed
+                },
+                (DelayUntil(at(2_990)), just_cut_off),
+            ),
+            (
+                EndOfGuard {
+                    is_lost: true,
+                    hold_until: Some(at(5_000)),
+                    ..dropped
+                },
+                (Release, Work::Unknown),
+            ),
+            (
+                EndOfGuard {
+                    is_lost: true,
+                    has_work_ended: true,
+                    ..delayed
+                },
+                (Expire, Work::Ended),
+            ),
         ] {
             assert_eq!(facts.decide(), expected, "{facts:?}");
         }
@@ -328,7 +438,14 @@ mod tests {
             (Work::CutOff(at(0)), false, [AfterThreads, AfterThreads]),
             (Work::CutOff(at(0)), true, [NowAndWait, NowAndWait]),
         ] {
-            let decide = |was_closing| EndOfRuntime { work, was_closing, must_extend }.decide();
+            let decide = |was_closing| {
+                EndOfRuntime {
+                    work,
+                    was_closing,
+                    must_extend,
+                }
+                .decide()
+            };
 
             assert_eq!([false, true].map(decide), expected, "{work:?}");
         }

@@ -1,6 +1,6 @@
-//! Extends a token's leases, for the caller or for a renewal. The request goes to each node that may have the
-//! lease, and succeeds if a majority confirms it while the guard is still valid. A second request may then
-//! retake the lease on nodes that lost it.
+//! Extends a token's leases, for the caller or for a renewal. The request goes to each node that
+//! may have the lease, and succeeds if a majority confirms it while the guard is still valid. A
+//! second request may then retake the lease on nodes that lost it.
 //!
 //! Adopting the leases of another process is an extension too.
 
@@ -21,7 +21,10 @@ use crate::settings::AttemptConfig;
 impl TokenState {
     /// Extends the leases for a caller, and waits for servers that are restarting. The wait takes
     /// at most half of the remaining validity, so that the caller still has time to stop its work.
-    pub(crate) async fn reconnect_and_extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
+    pub(crate) async fn reconnect_and_extend(
+        self: &Arc<Self>,
+        expiry: Expiry,
+    ) -> Result<(), Error> {
         let clock = &*self.engine.clock;
         let deadline = self.engine.begin_call()? + MAX_RESTART_WAIT.min(self.remaining() / 2);
         self.reconnect().await;
@@ -50,7 +53,10 @@ impl TokenState {
 
         while self.is_valid() {
             let faults = self.engine.try_connect(Some(&self.config.claim.name)).await;
-            let other_faults = faults.iter().filter(|fault| !may_be_restarting(fault)).count();
+            let other_faults = faults
+                .iter()
+                .filter(|fault| !may_be_restarting(fault))
+                .count();
             if faults.len() <= tolerated || other_faults > tolerated {
                 return;
             }
@@ -58,7 +64,8 @@ impl TokenState {
         }
     }
 
-    /// Extends the leases to `expiry` from now. Succeeds if a majority confirms. A failure releases nothing.
+    /// Extends the leases to `expiry` from now. Succeeds if a majority confirms. A failure releases
+    /// nothing.
     pub(crate) async fn extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
         self.engine.begin_call()?;
         // SAFETY RULE (protocol §8): extending cannot revive a lost lock, so no request is sent.
@@ -67,8 +74,8 @@ impl TokenState {
         }
         let config = self.config.retimed(expiry)?;
         let extending = self.extend_with(config);
-        // The request may shorten the leases, and the caller may drop this future before the replies arrive.
-        // So the renewal is planned for the new expiry now, and again afterwards.
+        // The request may shorten the leases, and the caller may drop this future before the
+        // replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
         self.set_expiry(expiry);
         let extended = extending.await;
         self.set_expiry(expiry);
@@ -91,7 +98,8 @@ impl TokenState {
         };
         let mut config = self.config.clone();
         if let Some(proposal) = &mut config.claim.fence {
-            // The lowest proposal raises no counter. The fence must be checked against the counters first.
+            // The lowest proposal raises no counter. The fence must be checked against the counters
+            // first.
             proposal.fence = Fence::MIN;
         }
         let is_plausible = || self.is_plausible_fence(fence);
@@ -104,41 +112,57 @@ impl TokenState {
         self.refuse_after_failover(sent).await
     }
 
-    /// Fails if the adopted leases have no majority without the nodes that failed over recently. Such a node
-    /// may have granted the lock to another client in between. The extension was sent at `sent`.
+    /// Fails if the adopted leases have no majority without the nodes that failed over recently.
+    /// Such a node may have granted the lock to another client in between. The extension was sent
+    /// at `sent`.
     ///
-    /// SAFETY RULE (protocol §10): the client does not know whether the lock was held all the time. So
-    /// adopting needs the same votes as acquiring.
+    /// SAFETY RULE (protocol §10): the client does not know whether the lock was held all the time.
+    /// So adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
         let settings = &self.config.settings;
-        let Some(quarantine) = settings.quarantine.filter(|_| settings.restart_guard) else { return Ok(()) };
+        let Some(quarantine) = settings.quarantine.filter(|_| settings.restart_guard) else {
+            return Ok(());
+        };
         let (mut votes, mut withheld) = (0, Vec::new());
-        let voters = self.engine.everyone().filter(|index| self.is_granted_on(*index));
-        let mut uptimes =
-            self.engine.broadcast(RequestKind::Look, voters, self.config.timing.timeout, |node| {
+        let voters = self
+            .engine
+            .everyone()
+            .filter(|index| self.is_granted_on(*index));
+        let mut uptimes = self.engine.broadcast(
+            RequestKind::Look,
+            voters,
+            self.config.timing.timeout,
+            |node| {
                 let name = self.name();
                 async move { uptime_if(node.may_fail_over(), &*node, &name).await }
-            });
+            },
+        );
         while votes < self.engine.quorum.majority()
             && let Some((index, uptime)) = uptimes.next().await
         {
-            match uptime.map(|uptime| quarantine.vote(uptime, self.engine.clock.now().saturating_since(sent)))
-            {
+            match uptime.map(|uptime| {
+                quarantine.vote(uptime, self.engine.clock.now().saturating_since(sent))
+            }) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
-                    withheld.push(NodeError::Withheld { node: self.node_name(index), wait });
+                    withheld.push(NodeError::Withheld {
+                        node: self.node_name(index),
+                        wait,
+                    });
                 }
                 Err(error) => withheld.push(error),
             }
         }
         match withheld.is_empty() || votes >= self.engine.quorum.majority() {
             true => Ok(()),
-            false => Err(self.engine.no_quorum(Some(self.name()), Operation::Extend, withheld)),
+            false => Err(self
+                .engine
+                .no_quorum(Some(self.name()), Operation::Extend, withheld)),
         }
     }
 
-    /// Extends the leases with `config`, on all nodes that may have the token. Await it at once: the request
-    /// is registered already, and counts as unanswered.
+    /// Extends the leases with `config`, on all nodes that may have the token. Await it at once:
+    /// the request is registered already, and counts as unanswered.
     pub(super) fn extend_with(
         self: &Arc<Self>,
         config: AttemptConfig,
@@ -165,7 +189,12 @@ impl TokenState {
             }
             if votes.is_reached() {
                 let more = async { while !is_enough() && votes.next().await.is_some() {} };
-                until(&**clock, extra_wait.map(|extra_wait| clock.now() + extra_wait), more).await;
+                until(
+                    &**clock,
+                    extra_wait.map(|extra_wait| clock.now() + extra_wait),
+                    more,
+                )
+                .await;
             }
             let result = votes.result(&config.claim.name);
             self.handle_late_grants(votes, false);
@@ -189,16 +218,21 @@ impl TokenState {
 
     /// Retakes the lease on nodes that lost it, or were out of reach.
     ///
-    /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases. So a
-    /// retaken lease adds a vote, and never stands in for a lost one.
+    /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases.
+    /// So a retaken lease adds a vote, and never stands in for a lost one.
     async fn repair(self: Arc<Self>, config: AttemptConfig) {
         if !self.is_valid() {
             return;
         }
         let now = self.engine.clock.now();
-        let (number, voters) = self.lock().leases.extend(IfFree::Retake, config.term(), now);
+        let (number, voters) = self
+            .lock()
+            .leases
+            .extend(IfFree::Retake, config.term(), now);
         // A node that does not grant the lease again changes nothing.
-        self.extension(number, voters, &config, IfFree::Retake).finish().await;
+        self.extension(number, voters, &config, IfFree::Retake)
+            .finish()
+            .await;
         if self.is_released() {
             self.retry_release().await;
         }
@@ -221,11 +255,12 @@ impl TokenState {
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
         let state = Arc::clone(self);
         let on_reply = move |index, returned| state.record_extend_reply(index, number, returned);
-        self.send_extend(voters, config, if_free).quorum_call(Operation::Extend, on_reply)
+        self.send_extend(voters, config, if_free)
+            .quorum_call(Operation::Extend, on_reply)
     }
 
-    /// Prepares a request to `voters` to extend their leases. It also prolongs the companion lease in
-    /// `Settings::companion`, if there is one.
+    /// Prepares a request to `voters` to extend their leases. It also prolongs the companion lease
+    /// in `Settings::companion`, if there is one.
     pub(super) fn send_extend(
         &self,
         voters: Vec<usize>,
@@ -242,18 +277,24 @@ impl TokenState {
             .settings
             .companion
             .clone()
-            .map(|companion| Claim { expiry: claim.expiry, ..companion });
-        self.engine.broadcast(RequestKind::Extend, voters, timeout, move |node| {
-            let (claim, companion) = (claim.clone(), companion.clone());
-            async move {
-                match companion {
-                    None => node.extend(&claim, if_free).await,
-                    // `acquire` never shortens the companion lease, which other clients may have prolonged
-                    // further.
-                    Some(companion) => tokio::join!(node.extend(&claim, if_free), node.acquire(&companion)).0,
+            .map(|companion| Claim {
+                expiry: claim.expiry,
+                ..companion
+            });
+        self.engine
+            .broadcast(RequestKind::Extend, voters, timeout, move |node| {
+                let (claim, companion) = (claim.clone(), companion.clone());
+                async move {
+                    match companion {
+                        None => node.extend(&claim, if_free).await,
+                        // `acquire` never shortens the companion lease, which other clients may
+                        // have prolonged further.
+                        Some(companion) => {
+                            tokio::join!(node.extend(&claim, if_free), node.acquire(&companion)).0
+                        }
+                    }
                 }
-            }
-        })
+            })
     }
 
     fn record_extend_reply(
@@ -272,7 +313,9 @@ impl TokenState {
         if matches!(extended, Extended::Retaken) {
             events::retaken(&self.config.claim.name, &*self.engine.nodes[index]);
         }
-        let Err(denial) = self.vote_of(index, extended) else { return Ok(()) };
+        let Err(denial) = self.vote_of(index, extended) else {
+            return Ok(());
+        };
         // The guard may be lost already, whatever the other nodes answer.
         if self.valid_until() < end {
             self.lease_denied(&denial);
@@ -280,11 +323,16 @@ impl TokenState {
         Err(denial)
     }
 
-    /// True if node `index` counts as extended although it returned `error` because it is failing over.
-    /// An adopted lease has no end yet, so it never counts.
+    /// True if node `index` counts as extended although it returned `error` because it is failing
+    /// over. An adopted lease has no end yet, so it never counts.
     fn outlasts_rivals(&self, index: usize, error: &NodeError) -> bool {
-        let NodeError::Failed { source, .. } = error else { return false };
-        let Some(rivals) = source.rivals_for().filter(|_| self.config.claim.trusts_pause) else {
+        let NodeError::Failed { source, .. } = error else {
+            return false;
+        };
+        let Some(rivals) = source
+            .rivals_for()
+            .filter(|_| self.config.claim.trusts_pause)
+        else {
             return false;
         };
         let now = self.engine.clock.now();
@@ -297,17 +345,23 @@ impl TokenState {
     pub(super) fn vote_of(&self, index: usize, extended: Extended) -> Result<(), NodeError> {
         match extended {
             Extended::Extended(_) | Extended::Retaken => Ok(()),
-            Extended::NotHeld => Err(NodeError::NotHeld { node: self.node_name(index) }),
-            Extended::HeldByAnother(holder) => Err(NodeError::Taken { node: self.node_name(index), holder }),
+            Extended::NotHeld => Err(NodeError::NotHeld {
+                node: self.node_name(index),
+            }),
+            Extended::HeldByAnother(holder) => Err(NodeError::Taken {
+                node: self.node_name(index),
+                holder,
+            }),
         }
     }
 }
 
 /// True if an extension failed because all nodes may be restarting, so that none has applied it.
 fn may_retry(error: &Error) -> bool {
-    let Error::NoQuorum { total, nodes, .. } = error else { return false };
-    let is_restarting =
-        |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if may_be_restarting(source));
+    let Error::NoQuorum { total, nodes, .. } = error else {
+        return false;
+    };
+    let is_restarting = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if may_be_restarting(source));
 
     // A node without an error has applied the request, or has not answered yet.
     nodes.len() == *total && nodes.iter().all(is_restarting)

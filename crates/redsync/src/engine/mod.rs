@@ -1,32 +1,38 @@
-//! The async machine between the lock types and the nodes. The protocol crate decides what a reply means and
-//! what comes next; the engine sends the requests, runs the timers and wakes the callers. All that is known
-//! about one token is in one [`TokenState`](state::TokenState), which only the engine changes.
+//! The async machine between the lock types and the nodes. The protocol crate decides what a reply
+//! means and what comes next; the engine sends the requests, runs the timers and wakes the callers.
+//! All that is known about one token is in one [`TokenState`](state::TokenState), which only the
+//! engine changes.
 //!
 //! # Lock
 //!
 //! 1. `lock/mutex.rs` checks the options.
-//! 2. `lock/acquire.rs` draws a token. It creates the guard before it sends anything, so a cancelled call
-//!    releases what the nodes granted.
+//! 2. `lock/acquire.rs` draws a token. It creates the guard before it sends anything, so a
+//!    cancelled call releases what the nodes granted.
 //! 3. [`broadcast`] sends the request to all nodes and counts their votes.
-//! 4. [`state`] records each reply, and the protocol's `Course` returns `Hold` once a majority of the leases
-//!    is valid. If the caller wants a fence and the nodes' counters differ, [`fence`] raises them first.
+//! 4. [`state`] records each reply, and the protocol's `Course` returns `Hold` once a majority of
+//!    the leases is valid. If the caller wants a fence and the nodes' counters differ, [`fence`]
+//!    raises them first.
 //! 5. [`renew`] schedules the guard's first renewal.
 //!
 //! # Renewal
 //!
 //! 1. A task of the [`renewer`] wakes at the earliest deadline of all guards.
 //! 2. [`renew`] reports each guard whose validity has ended, and starts each renewal that is due.
-//! 3. [`extend`] sends it through [`broadcast`]. The replies move the guard's validity in [`state`].
+//! 3. [`extend`] sends it through [`broadcast`]. The replies move the guard's validity in
+//!    [`state`].
 //!
 //! # Hand-over
 //!
-//! 1. A caller that finds the lock taken enters each node's queue. [`queue`] keeps its entries alive.
-//! 2. The holder calls [`release`]. Each node grants the lease to its first waiter and pushes the grant.
+//! 1. A caller that finds the lock taken enters each node's queue. [`queue`] keeps its entries
+//!    alive.
+//! 2. The holder calls [`release`]. Each node grants the lease to its first waiter and pushes the
+//!    grant.
 //! 3. In the waiter's process, [`waiters`] receives the push and finds the lock's queue.
 //! 4. [`queue`] records the grant, and wakes the caller once it has a majority.
 //! 5. `lock/acquire.rs` continues with step 4 of a lock.
 //!
-//! If more callers arrive than the lock can serve, [`overload`] tells waiters when to leave the queue.
+//! If more callers arrive than the lock can serve, [`overload`] tells waiters when to leave the
+//! queue.
 //!
 //! # Lock order
 //!
@@ -37,8 +43,8 @@
 //! * `Queue::views`, then a token's mutex.
 //! * The renewer's `deadlines`, then a token's mutex.
 //!
-//! A token's mutex is always last: while it is held, the engine takes no other of its mutexes, not even
-//! another token's. No mutex is held across an await.
+//! A token's mutex is always last: while it is held, the engine takes no other of its mutexes, not
+//! even another token's. No mutex is held across an await.
 
 pub(crate) mod broadcast;
 pub(crate) mod caller;
@@ -98,20 +104,24 @@ pub(crate) struct Engine {
     /// One for each node.
     pub(crate) paces: Box<[Arc<Pace>]>,
     pub(crate) defaults: Defaults,
-    /// True once the first call has described the metrics again. The program may have installed its recorder
-    /// after it built the client.
+    /// True once the first call has described the metrics again. The program may have installed its
+    /// recorder after it built the client.
     pub(crate) is_described: AtomicBool,
 }
 
 impl Engine {
-    /// Begins a public call, and returns the current time. Fails outside of a tokio runtime. From now on, the
-    /// caller's runtime takes part in renewing all guards.
+    /// Begins a public call, and returns the current time. Fails outside of a tokio runtime. From
+    /// now on, the caller's runtime takes part in renewing all guards.
     pub(crate) fn begin_call(&self) -> Result<Instant, Error> {
         let Ok(current) = Handle::try_current() else {
             let reason = "redsync works inside a tokio runtime; without one, use redsync::blocking";
-            return Err(Error::Runtime { reason: reason.into() });
+            return Err(Error::Runtime {
+                reason: reason.into(),
+            });
         };
-        if !self.is_described.load(Ordering::Relaxed) && !self.is_described.swap(true, Ordering::Relaxed) {
+        if !self.is_described.load(Ordering::Relaxed)
+            && !self.is_described.swap(true, Ordering::Relaxed)
+        {
             events::describe(&self.nodes);
         }
         finish_closed_runtime();
@@ -119,8 +129,8 @@ impl Engine {
         Ok(self.clock.now())
     }
 
-    /// Runs the `rest` of a call in the background. Unless it `is_urgent`, it starts a few milliseconds later
-    /// in a batch.
+    /// Runs the `rest` of a call in the background. Unless it `is_urgent`, it starts a few
+    /// milliseconds later in a batch.
     pub(crate) fn finish_in_background(
         &self,
         is_urgent: bool,
@@ -147,7 +157,9 @@ impl Engine {
 
     /// The index of the node that `error` is about.
     pub(crate) fn index_of(&self, error: &NodeError) -> Option<usize> {
-        self.nodes.iter().position(|node| node.to_string() == error.node())
+        self.nodes
+            .iter()
+            .position(|node| node.to_string() == error.node())
     }
 
     /// True if a failover may replace the server of some node.
@@ -162,6 +174,8 @@ impl Engine {
 
     /// Makes the caller's runtime take part in renewing all guards, if there is one.
     pub(crate) fn ensure_renewing(&self) {
-        self.tasks.runtime().inspect(|runtime| self.renewer.serve_in(runtime));
+        self.tasks
+            .runtime()
+            .inspect(|runtime| self.renewer.serve_in(runtime));
     }
 }

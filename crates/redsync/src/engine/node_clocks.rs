@@ -1,8 +1,8 @@
 //! Estimates each node's clock and round-trip time from its replies, and draws tickets.
 //!
-//! A ticket is a waiter's time of arrival, and orders the queue. It comes from the local wall clock, clamped
-//! to what the median node's clock can show. So a client with a wrong clock neither jumps the queue nor
-//! starves.
+//! A ticket is a waiter's time of arrival, and orders the queue. It comes from the local wall
+//! clock, clamped to what the median node's clock can show. So a client with a wrong clock neither
+//! jumps the queue nor starves.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,17 +37,22 @@ struct ClockSample {
 
 impl NodeClocks {
     pub(crate) fn new(nodes: usize) -> Self {
-        Self { nodes: (0..nodes).map(|_| Mutex::default()).collect(), last: AtomicU64::new(0) }
+        Self {
+            nodes: (0..nodes).map(|_| Mutex::default()).collect(),
+            last: AtomicU64::new(0),
+        }
     }
 
-    /// Draws the ticket for a caller that arrives `now`. It is the corrected wall clock, but always later
-    /// than the previous ticket.
+    /// Draws the ticket for a caller that arrives `now`. It is the corrected wall clock, but always
+    /// later than the previous ticket.
     pub(crate) fn draw(&self, clock: &Arc<dyn Clock>, now: Instant) -> Ticket {
         let micros = self.corrected(clock.wall_micros(), now, Duration::ZERO);
         let drawn = |last: u64| micros.max(last.saturating_add(1));
         let last = self
             .last
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(drawn(last)))
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                Some(drawn(last))
+            })
             .unwrap_or_default();
         Ticket::from_micros(drawn(last))
     }
@@ -57,8 +62,8 @@ impl NodeClocks {
         Ticket::from_micros(self.corrected(clock.wall_micros(), now, Duration::ZERO))
     }
 
-    /// Returns a replacement for `ticket` if the nodes' clocks show that the local clock was wrong at
-    /// `drawn`.
+    /// Returns a replacement for `ticket` if the nodes' clocks show that the local clock was wrong
+    /// at `drawn`.
     pub(super) fn correction(&self, ticket: Ticket, drawn: Instant) -> Option<Ticket> {
         let micros = ticket.as_micros();
         let corrected = self.corrected(micros, drawn, TOLERANCE);
@@ -70,12 +75,13 @@ impl NodeClocks {
         Some(Ticket::from_micros(corrected))
     }
 
-    /// Returns `micros`, which the local clock showed at `at`, if it is within `tolerance` of what the median
-    /// node's clock can have shown then. Otherwise returns the nearest time that this clock can have shown.
+    /// Returns `micros`, which the local clock showed at `at`, if it is within `tolerance` of what
+    /// the median node's clock can have shown then. Otherwise returns the nearest time that this
+    /// clock can have shown.
     fn corrected(&self, micros: u64, at: Instant, tolerance: Duration) -> u64 {
         let tolerance = u64::try_from(tolerance.as_micros()).unwrap_or(u64::MAX);
-        // Fast path without sorting, because most clocks are right: counts the nodes that `micros` is not
-        // behind, and those that it is not ahead of.
+        // Fast path without sorting, because most clocks are right: counts the nodes that `micros`
+        // is not behind, and those that it is not ahead of.
         let (mut known, mut not_behind, mut not_ahead) = (0, 0, 0);
         for (earliest, latest) in self.bounds_at(at) {
             known += 1;
@@ -108,23 +114,29 @@ impl NodeClocks {
             Duration::ZERO => took,
             previous => (previous * 7 + took) / 8,
         };
-        let sample = ClockSample { micros, sent, received: now };
-        if node
-            .clock
-            .is_none_or(|previous| sample.uncertainty() <= previous.uncertainty() + previous.age(now) / 1_000)
-        {
+        let sample = ClockSample {
+            micros,
+            sent,
+            received: now,
+        };
+        if node.clock.is_none_or(|previous| {
+            sample.uncertainty() <= previous.uncertainty() + previous.age(now) / 1_000
+        }) {
             node.clock = Some(sample);
         }
     }
 
-    /// How long a waiter with a minority of the leases waits for more before it yields: three round trips of
-    /// the slowest node.
+    /// How long a waiter with a minority of the leases waits for more before it yields: three round
+    /// trips of the slowest node.
     pub(crate) fn yield_delay(&self) -> Duration {
         (self.slowest_round_trip() * 3).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
     }
 
     pub(super) fn slowest_round_trip(&self) -> Duration {
-        (0..self.nodes.len()).map(|index| self.node(index).round_trip).max().unwrap_or_default()
+        (0..self.nodes.len())
+            .map(|index| self.node(index).round_trip)
+            .max()
+            .unwrap_or_default()
     }
 
     fn node(&self, index: usize) -> MutexGuard<'_, NodeClock> {
@@ -137,8 +149,12 @@ impl ClockSample {
     fn at(&self, at: Instant, sampled: Instant) -> u64 {
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         match at >= sampled {
-            true => self.micros.saturating_add(micros(at.saturating_since(sampled))),
-            false => self.micros.saturating_sub(micros(sampled.saturating_since(at))),
+            true => self
+                .micros
+                .saturating_add(micros(at.saturating_since(sampled))),
+            false => self
+                .micros
+                .saturating_sub(micros(sampled.saturating_since(at))),
         }
     }
 
@@ -152,8 +168,8 @@ impl ClockSample {
     }
 }
 
-/// How far a ticket may be from the nodes' clocks before it is replaced. Their clocks differ from each other
-/// too.
+/// How far a ticket may be from the nodes' clocks before it is replaced. Their clocks differ from
+/// each other too.
 const TOLERANCE: Duration = Duration::from_millis(25);
 
 const MIN_YIELD_DELAY: Duration = Duration::from_millis(3);
@@ -170,8 +186,13 @@ mod tests {
 
     #[test]
     fn tickets_only_grow() {
-        let (node_clocks, clock) = (NodeClocks::new(1), Arc::new(DrivenClock::new()) as Arc<dyn Clock>);
-        let tickets: Vec<Ticket> = (0..100).map(|_| node_clocks.draw(&clock, clock.now())).collect();
+        let (node_clocks, clock) = (
+            NodeClocks::new(1),
+            Arc::new(DrivenClock::new()) as Arc<dyn Clock>,
+        );
+        let tickets: Vec<Ticket> = (0..100)
+            .map(|_| node_clocks.draw(&clock, clock.now()))
+            .collect();
         assert!(tickets.is_sorted_by(|a, b| a < b));
     }
 
@@ -179,23 +200,44 @@ mod tests {
     fn a_ticket_is_what_the_wall_clock_shows_as_long_as_the_nodes_can_agree() {
         let node_clocks = NodeClocks::new(1);
         node_clocks.record_reply(0, at(1_000), at(3_000), 50_000);
-        // The node's clock showed 50,000 at some time from 1,000 to 3,000; at 10,000 it shows 57,000 to
-        // 59,000.
-        assert_eq!(node_clocks.corrected(58_000, at(10_000), Duration::ZERO), 58_000);
-        assert_eq!(node_clocks.corrected(10, at(10_000), Duration::ZERO), 57_000, "a clock that is behind");
-        assert_eq!(node_clocks.corrected(1_000_000, at(10_000), Duration::ZERO), 59_000, "one that is ahead");
+        // The node's clock showed 50,000 at some time from 1,000 to 3,000; at 10,000 it shows
+        // 57,000 to 59,000.
+        assert_eq!(
+            node_clocks.corrected(58_000, at(10_000), Duration::ZERO),
+            58_000
+        );
+        assert_eq!(
+            node_clocks.corrected(10, at(10_000), Duration::ZERO),
+            57_000,
+            "a clock that is behind"
+        );
+        assert_eq!(
+            node_clocks.corrected(1_000_000, at(10_000), Duration::ZERO),
+            59_000,
+            "one that is ahead"
+        );
     }
 
     #[test]
     fn a_ticket_that_was_drawn_by_a_wrong_clock_is_corrected_once_that_is_known() {
         let node_clocks = NodeClocks::new(3);
-        let (right, wrong) = (Ticket::from_micros(1_000_000), Ticket::from_micros(9_000_000_000));
-        assert_eq!(node_clocks.correction(wrong, at(1_000_000)), None, "nothing is known yet");
+        let (right, wrong) = (
+            Ticket::from_micros(1_000_000),
+            Ticket::from_micros(9_000_000_000),
+        );
+        assert_eq!(
+            node_clocks.correction(wrong, at(1_000_000)),
+            None,
+            "nothing is known yet"
+        );
         for node in 0..2 {
             node_clocks.record_reply(node, at(1_000_000), at(1_000_100), 1_000_050);
         }
         assert_eq!(node_clocks.correction(right, at(1_000_000)), None);
-        assert_eq!(node_clocks.correction(wrong, at(1_000_000)), Some(Ticket::from_micros(1_000_050)));
+        assert_eq!(
+            node_clocks.correction(wrong, at(1_000_000)),
+            Some(Ticket::from_micros(1_000_050))
+        );
     }
 
     #[test]
@@ -203,7 +245,11 @@ mod tests {
         let node_clocks = NodeClocks::new(3);
         node_clocks.record_reply(0, at(1_000_000), at(1_000_100), 1_000_050);
         let ticket = Ticket::from_micros(9_000_000_000);
-        assert_eq!(node_clocks.correction(ticket, at(1_000_000)), None, "it may itself be wrong");
+        assert_eq!(
+            node_clocks.correction(ticket, at(1_000_000)),
+            None,
+            "it may itself be wrong"
+        );
         node_clocks.record_reply(1, at(1_000_000), at(1_000_100), 1_000_050);
         assert!(node_clocks.correction(ticket, at(1_000_000)).is_some());
     }
@@ -214,6 +260,9 @@ mod tests {
         for (node, micros) in [(0, 1_000), (1, 999_000_000), (2, 1_010)] {
             node_clocks.record_reply(node, at(990), at(1_010), micros);
         }
-        assert_eq!(node_clocks.correction(Ticket::from_micros(1_000), at(1_000)), None);
+        assert_eq!(
+            node_clocks.correction(Ticket::from_micros(1_000), at(1_000)),
+            None
+        );
     }
 }

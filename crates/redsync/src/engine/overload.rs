@@ -1,9 +1,9 @@
-//! Reports what happens to waiters to the protocol's [`LoadMonitor`], which decides when they leave an
-//! overloaded queue (protocol §7).
+//! Reports what happens to waiters to the protocol's [`LoadMonitor`], which decides when they leave
+//! an overloaded queue (protocol §7).
 //!
-//! Each lock's [`Queue`] has one [`Load`]. A waiter's token remembers its [`QueueVisit`], because a wasted
-//! hand-over shows only later: when the release of a waiter that has left finds the lease, or when a
-//! cancellation cuts the work off.
+//! Each lock's [`Queue`] has one [`Load`]. A waiter's token remembers its [`QueueVisit`], because a
+//! wasted hand-over shows only later: when the release of a waiter that has left finds the lease,
+//! or when a cancellation cuts the work off.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,14 +23,22 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) fn new(name: &LockName) -> Self {
-        Self { name: name.clone(), monitor: Mutex::default() }
+        Self {
+            name: name.clone(),
+            monitor: Mutex::default(),
+        }
     }
 
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         self.monitor.lock().is_overloaded(now)
     }
 
-    pub(super) fn departure(&self, caller: &Caller, round_trip: Duration, now: Instant) -> Option<Departure> {
+    pub(super) fn departure(
+        &self,
+        caller: &Caller,
+        round_trip: Duration,
+        now: Instant,
+    ) -> Option<Departure> {
         self.monitor.lock().departure(caller, round_trip, now)
     }
 
@@ -40,8 +48,8 @@ impl Load {
         self.monitor.lock().overload_ends_at()
     }
 
-    /// Lets `record` change the monitor, and reports the end and the beginning of an overload. Returns true if
-    /// one has begun.
+    /// Lets `record` change the monitor, and reports the end and the beginning of an overload.
+    /// Returns true if one has begun.
     pub(super) fn update(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) -> bool {
         let mut monitor = self.monitor.lock();
         let ended = monitor.expire(now);
@@ -86,15 +94,15 @@ impl TokenState {
         self.lock().queue_visit = Some(Box::new(visit));
     }
 
-    /// Lets the work under this token count for the queue in which `other` has waited. The callers of a
-    /// semaphore wait at its door, and work under a slot.
+    /// Lets the work under this token count for the queue in which `other` has waited. The callers
+    /// of a semaphore wait at its door, and work under a slot.
     pub(crate) fn inherit_queue_visit(&self, other: &Self) {
         let visit = other.lock().queue_visit.clone();
         self.lock().queue_visit = visit;
     }
 
-    /// Records that a release has found the lease on one more node. If a majority had granted it to a waiter
-    /// that has left, that was a missed hand-over.
+    /// Records that a release has found the lease on one more node. If a majority had granted it to
+    /// a waiter that has left, that was a missed hand-over.
     pub(super) fn record_released_lease(&self) {
         let mut inner = self.lock();
         let Some(visit) = inner.queue_visit.as_mut().filter(|visit| !visit.is_served) else {
@@ -116,13 +124,19 @@ impl TokenState {
 
     /// Records that a cancellation has cut off the work under this token.
     pub(super) fn record_cancelled_work(&self, now: Instant) {
-        let Some(visit) = self.lock().queue_visit.take() else { return };
-        let Some(queue) = visit.queue.upgrade() else { return };
+        let Some(visit) = self.lock().queue_visit.take() else {
+            return;
+        };
+        let Some(queue) = visit.queue.upgrade() else {
+            return;
+        };
 
         let waited = visit.left.saturating_since(visit.arrived);
         let worked = now.saturating_since(visit.left);
         let mut is_missed = false;
-        queue.record_load(now, |monitor| is_missed = monitor.record_cancelled_work(waited, worked, now));
+        queue.record_load(now, |monitor| {
+            is_missed = monitor.record_cancelled_work(waited, worked, now)
+        });
         if is_missed {
             events::missed_hand_over();
         }

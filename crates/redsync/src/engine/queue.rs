@@ -1,9 +1,9 @@
 //! Waiting in the nodes' queues (protocol §7).
 //!
-//! Each waiting caller has a [`Waiter`], and the waiters of this process for one lock share a [`Queue`]. Its
-//! [`Heartbeat`] task renews their queue entries and sends their yields when the protocol's [`Timetable`]
-//! says so. Replies and pushed grants are recorded in each waiter's [`TokenState`], and the caller is woken
-//! once it has a majority or must start over.
+//! Each waiting caller has a [`Waiter`], and the waiters of this process for one lock share a
+//! [`Queue`]. Its [`Heartbeat`] task renews their queue entries and sends their yields when the
+//! protocol's [`Timetable`] says so. Replies and pushed grants are recorded in each waiter's
+//! [`TokenState`], and the caller is woken once it has a majority or must start over.
 
 mod heartbeat;
 
@@ -33,41 +33,68 @@ use crate::settings::QueueRole;
 use crate::sync::Mutex;
 use crate::wait::WaitLimit;
 
-/// One caller's handle on its queue entries. Dropping it stops their renewal; releasing the token removes
-/// them from the nodes.
+/// One caller's handle on its queue entries. Dropping it stops their renewal; releasing the token
+/// removes them from the nodes.
 pub(crate) struct Waiter {
     queue: Arc<Queue>,
     entry: Asked<Arc<WaiterHandle>>,
     /// When the call began.
     arrived: Instant,
-    /// True if the caller got the lock. The queue then remembers the token; see [`acquired`](Self::acquired).
+    /// True if the caller got the lock. The queue then remembers the token; see
+    /// [`acquired`](Self::acquired).
     keeps_token: bool,
 }
 
 impl Waiter {
     /// Joins `queue` with a ticket that the client drew at `drawn`.
-    pub(super) fn join(queue: &Arc<Queue>, state: &Arc<TokenState>, ticket: Ticket, drawn: Instant) -> Self {
+    pub(super) fn join(
+        queue: &Arc<Queue>,
+        state: &Arc<TokenState>,
+        ticket: Ticket,
+        drawn: Instant,
+    ) -> Self {
         let (token, now) = (&state.config.claim.token, state.engine.clock.now());
-        let handle = Arc::new(WaiterHandle { state: Arc::clone(state), changed: Notify::new() });
-        let entry = queue.timetable.lock().join(handle, token, (ticket, drawn), state.refresh(), now);
+        let handle = Arc::new(WaiterHandle {
+            state: Arc::clone(state),
+            changed: Notify::new(),
+        });
+        let entry =
+            queue
+                .timetable
+                .lock()
+                .join(handle, token, (ticket, drawn), state.refresh(), now);
         queue.scheduler.wake_at(now + state.refresh());
-        Self { queue: Arc::clone(queue), entry, arrived: drawn, keeps_token: false }
+        Self {
+            queue: Arc::clone(queue),
+            entry,
+            arrived: drawn,
+            keeps_token: false,
+        }
     }
 
-    /// Records why nodes refused the try that the caller began at `began`, before it joined the queue.
+    /// Records why nodes refused the try that the caller began at `began`, before it joined the
+    /// queue.
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
-        for (error, index) in error.nodes().iter().filter_map(|error| Some((error, engine.index_of(error)?)))
+        for (error, index) in error
+            .nodes()
+            .iter()
+            .filter_map(|error| Some((error, engine.index_of(error)?)))
         {
             match error {
                 NodeError::Taken { holder, .. } => {
-                    self.queue.views.lock()[index].holder.get_or_insert_with(|| holder.clone());
+                    self.queue.views.lock()[index]
+                        .holder
+                        .get_or_insert_with(|| holder.clone());
                 }
                 NodeError::Withheld { wait, .. } => {
                     self.queue.views.lock()[index].record_failure(error.clone(), began);
                     if let Some(wait) = *wait {
                         let at = engine.clock.now() + wait + CLOCK_MARGIN;
-                        self.queue.timetable.lock().ask_by(&self.entry.token, index, at);
+                        self.queue
+                            .timetable
+                            .lock()
+                            .ask_by(&self.entry.token, index, at);
                     }
                 }
                 // The request to enter the queue will show whether the node still fails.
@@ -76,18 +103,31 @@ impl Waiter {
         }
     }
 
-    /// Prepares the requests that enter the nodes' queues. The caller polls them itself, because the
-    /// heartbeat task may be busy.
+    /// Prepares the requests that enter the nodes' queues. The caller polls them itself, because
+    /// the heartbeat task may be busy.
     pub(crate) fn first_requests(&self) -> FirstRequests {
         let (state, engine) = (&self.entry.waiter.state, &self.entry.waiter.state.engine);
         let nodes = state.missing();
         let number = state.register_enter(&nodes);
         let prepare = |index| -> (usize, PendingReply) {
-            let request = Request::new(engine, index, RequestKind::Enter, vec![(self.entry.clone(), number)]);
-            (index, Box::pin(Arc::clone(&self.queue).await_reply(Arc::clone(engine), request)))
+            let request = Request::new(
+                engine,
+                index,
+                RequestKind::Enter,
+                vec![(self.entry.clone(), number)],
+            );
+            (
+                index,
+                Box::pin(Arc::clone(&self.queue).await_reply(Arc::clone(engine), request)),
+            )
         };
         let pending = nodes.into_iter().map(prepare).collect();
-        FirstRequests { state: Arc::clone(state), number, pending, were_sent: false }
+        FirstRequests {
+            state: Arc::clone(state),
+            number,
+            pending,
+            were_sent: false,
+        }
     }
 
     /// Makes sure that the heartbeat task runs. False if there is no runtime for it.
@@ -100,13 +140,14 @@ impl Waiter {
         self.entry.waiter.changed.notified().await;
     }
 
-    /// Returns when a caller that has waited since `began` must check its state again. Fails if too many
-    /// nodes have faults that waiting cannot fix, or if a wait without a limit has had no quorum for too
-    /// long.
+    /// Returns when a caller that has waited since `began` must check its state again. Fails if too
+    /// many nodes have faults that waiting cannot fix, or if a wait without a limit has had no
+    /// quorum for too long.
     pub(crate) fn next_check(&self, began: Instant, now: Instant) -> Result<Instant, Error> {
         let state = &self.entry.waiter.state;
         if state.is_valid() {
-            // A majority has granted, and only the reply to a yield is outstanding. It wakes the caller.
+            // A majority has granted, and only the reply to a yield is outstanding. It wakes the
+            // caller.
             return Ok(now + state.refresh());
         }
         let (outage, quorum) = (state.config.settings.outage, state.engine.quorum);
@@ -122,7 +163,8 @@ impl Waiter {
         if remedy.is_some() {
             return Err(self.error(began, now));
         }
-        let outage_began = outage_began.filter(|_| state.config.settings.limit == WaitLimit::Unbounded);
+        let outage_began =
+            outage_began.filter(|_| state.config.settings.limit == WaitLimit::Unbounded);
         match outage_began.map(|outage_began| outage_began.max(began) + outage) {
             Some(end) if end < now => Err(self.error(began, now)),
             Some(end) => Ok((end + CLOCK_MARGIN).min(now + state.refresh())),
@@ -130,7 +172,8 @@ impl Waiter {
         }
     }
 
-    /// Returns when the caller leaves the queue, if the lock is overloaded. Its wait ends at `deadline`.
+    /// Returns when the caller leaves the queue, if the lock is overloaded. Its wait ends at
+    /// `deadline`.
     pub(crate) fn departure(
         &self,
         deadline: Option<Instant>,
@@ -145,20 +188,26 @@ impl Waiter {
             needs_another_lock: state.config.settings.queue_role == QueueRole::BeforeAnotherLock,
             has_returned,
         };
-        self.queue.load.departure(&caller, state.engine.node_clocks.slowest_round_trip(), now)
+        self.queue
+            .load
+            .departure(&caller, state.engine.node_clocks.slowest_round_trip(), now)
     }
 
     /// Records that the caller has the lock.
     ///
-    /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a delayed
-    /// push would make it release a held lock.
+    /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a
+    /// delayed push would make it release a held lock.
     pub(crate) fn acquired(mut self) {
         self.keeps_token = true;
     }
 
     /// The caller's ticket. It changes if the client finds that its clock is wrong.
     pub(crate) fn ticket(&self) -> Ticket {
-        self.queue.timetable.lock().get(&self.entry.token).map_or(self.entry.ticket, |(_, ticket)| ticket)
+        self.queue
+            .timetable
+            .lock()
+            .get(&self.entry.token)
+            .map_or(self.entry.ticket, |(_, ticket)| ticket)
     }
 
     /// Returns why a caller that has waited since `began` does not have the lock at `now`.
@@ -171,12 +220,22 @@ impl Waiter {
         let views = self.queue.views.lock();
         for (index, view) in views.iter().enumerate() {
             let node = || engine.nodes[index].to_string();
-            let failure = view.failing.as_ref().map(|(error, _)| error).or(view.withheld.as_ref());
+            let failure = view
+                .failing
+                .as_ref()
+                .map(|(error, _)| error)
+                .or(view.withheld.as_ref());
             let vote = match (failure, &view.holder) {
                 (Some(error), _) => Err(error.clone()),
                 _ if state.is_granted_on(index) => Ok(()),
-                (None, Some(holder)) => Err(NodeError::Taken { node: node(), holder: holder.clone() }),
-                (None, None) => Err(NodeError::Timeout { node: node(), after }),
+                (None, Some(holder)) => Err(NodeError::Taken {
+                    node: node(),
+                    holder: holder.clone(),
+                }),
+                (None, None) => Err(NodeError::Timeout {
+                    node: node(),
+                    after,
+                }),
             };
             nodes.extend(vote.as_ref().err().cloned());
             count.add(vote);
@@ -198,17 +257,22 @@ impl Drop for Waiter {
             self.queue.forget(&self.entry.token, now);
         }
 
-        // Unused grants are no sign of load if they are for a slot that the caller no longer needs, or come
-        // from a restarted node.
-        let is_withheld = self.queue.views.lock().iter().any(|view| view.withheld.is_some());
+        // Unused grants are no sign of load if they are for a slot that the caller no longer needs,
+        // or come from a restarted node.
+        let is_withheld = self
+            .queue
+            .views
+            .lock()
+            .iter()
+            .any(|view| view.withheld.is_some());
         if state.config.settings.queue_role != QueueRole::Slot && !is_withheld {
             state.record_queue_visit(&self.queue, self.arrived, self.keeps_token);
         }
     }
 }
 
-/// The caller's requests to enter the queue, one to each node that has not granted the lease. When this is
-/// dropped, a background task waits for the outstanding replies.
+/// The caller's requests to enter the queue, one to each node that has not granted the lease. When
+/// this is dropped, a background task waits for the outstanding replies.
 pub(crate) struct FirstRequests {
     state: Arc<TokenState>,
     number: RequestNumber,
@@ -228,7 +292,9 @@ impl Drop for FirstRequests {
     fn drop(&mut self) {
         let mut pending = std::mem::take(&mut self.pending);
         if !self.were_sent {
-            pending.iter().for_each(|(index, _)| self.state.not_applied(*index, self.number));
+            pending
+                .iter()
+                .for_each(|(index, _)| self.state.not_applied(*index, self.number));
             return;
         }
         if !pending.is_empty() {
@@ -238,19 +304,24 @@ impl Drop for FirstRequests {
                     next_reply(&mut pending).await;
                 }
             };
-            // Urgent if the nodes have yet to agree on a fence, because the replies have their counters.
+            // Urgent if the nodes have yet to agree on a fence, because the replies have their
+            // counters.
             engine.finish_in_background(self.state.needs_fence(), rest);
         }
     }
 }
 
-/// Polls all requests until at least one completes, and removes those that did. Never completes if there are
-/// none.
+/// Polls all requests until at least one completes, and removes those that did. Never completes if
+/// there are none.
 async fn next_reply(pending: &mut Vec<(usize, PendingReply)>) {
     poll_fn(|context| {
         let before = pending.len();
         pending.retain_mut(|(_, reply)| reply.as_mut().poll(context).is_pending());
-        if pending.len() < before { Poll::Ready(()) } else { Poll::Pending }
+        if pending.len() < before {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
 }
@@ -284,10 +355,14 @@ impl Queue {
 
     /// Handles a grant that node `index` pushed. False if no caller here wants it.
     pub(super) fn granted(&self, engine: &Engine, index: usize, grant: &Grant) -> bool {
-        let handle = self.timetable.lock().get(&grant.token).map(|(handle, _)| Arc::clone(handle));
+        let handle = self
+            .timetable
+            .lock()
+            .get(&grant.token)
+            .map(|(handle, _)| Arc::clone(handle));
         let Some(handle) = handle else { return false };
-        // A listener cannot wait. If the uptime is not known at once, the grant stays unconfirmed until the
-        // heartbeat task has asked the node.
+        // A listener cannot wait. If the uptime is not known at once, the grant stays unconfirmed
+        // until the heartbeat task has asked the node.
         let uptime = match handle.state.config.settings.restart_guard {
             true => match engine.nodes[index]
                 .uptime(&grant.name)
@@ -313,8 +388,8 @@ impl Queue {
         true
     }
 
-    /// Records a sign of load. If an overload begins with it, the waiters plan their departures, and the
-    /// heartbeat task plans to report its end.
+    /// Records a sign of load. If an overload begins with it, the waiters plan their departures,
+    /// and the heartbeat task plans to report its end.
     pub(super) fn record_load(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
         if self.load.update(now, record) {
             self.wake_all();
@@ -328,10 +403,12 @@ impl Queue {
         self.scheduler.wake_at(now);
     }
 
-    /// Handles a broken connection to node `index`. The waiters renew their entries at once. They propose a
-    /// fence of at least `later`, because the node may have lost its counter.
+    /// Handles a broken connection to node `index`. The waiters renew their entries at once. They
+    /// propose a fence of at least `later`, because the node may have lost its counter.
     pub(super) fn interrupted(&self, index: usize, now: Instant, later: Ticket) {
-        self.handles().iter().for_each(|handle| handle.state.propose(later));
+        self.handles()
+            .iter()
+            .for_each(|handle| handle.state.propose(later));
         self.timetable.lock().interrupted(index, now);
         self.scheduler.wake_at(now);
     }
@@ -355,7 +432,9 @@ impl Queue {
         }
         match reply {
             Ok((entered, uptime)) => {
-                engine.node_clocks.record_reply(index, sent, now, entered.micros);
+                engine
+                    .node_clocks
+                    .record_reply(index, sent, now, entered.micros);
                 engine.paces[index].record_reply(now.saturating_since(sent));
                 self.handle_entered(engine, request, entered, uptime, now);
             }
@@ -398,15 +477,19 @@ impl Queue {
         }
         self.update_timetable(now, |timetable| {
             for ((entry, _), placed) in answers {
-                timetable
-                    .correct(&entry.token, now, |ticket, drawn| engine.node_clocks.correction(ticket, drawn));
+                timetable.correct(&entry.token, now, |ticket, drawn| {
+                    engine.node_clocks.correction(ticket, drawn)
+                });
                 timetable.placed(index, entry, *placed, entered.ask_within, now);
                 if request.is_yield() {
                     timetable.yielded(&entry.token, matches!(placed, Placed::Granted(_)));
                 }
             }
             for (entry, withheld) in &withheld_votes {
-                if let NodeError::Withheld { wait: Some(wait), .. } = withheld {
+                if let NodeError::Withheld {
+                    wait: Some(wait), ..
+                } = withheld
+                {
                     timetable.ask_by(&entry.token, index, now + *wait + CLOCK_MARGIN);
                 }
             }
@@ -432,23 +515,29 @@ impl Queue {
 
     fn handle_failure(&self, request: &Request, error: NodeError, sent: Instant, now: Instant) {
         let (index, parts) = (request.index, &request.parts);
-        parts.iter().for_each(|(entry, number)| entry.waiter.state.failed(index, *number, &error));
+        parts
+            .iter()
+            .for_each(|(entry, number)| entry.waiter.state.failed(index, *number, &error));
         let needs_remedy = error.remedy().is_some();
         self.views.lock()[index].record_failure(error, sent);
         self.update_timetable(now, |timetable| {
             timetable.failed(index, parts.iter().map(|(entry, _)| entry), now);
             if request.is_yield() {
-                parts.iter().for_each(|(entry, _)| timetable.yielded(&entry.token, true));
+                parts
+                    .iter()
+                    .for_each(|(entry, _)| timetable.yielded(&entry.token, true));
             }
         });
         if needs_remedy {
             // The other nodes may be too few for a majority.
-            parts.iter().for_each(|(entry, _)| entry.waiter.changed.notify_one());
+            parts
+                .iter()
+                .for_each(|(entry, _)| entry.waiter.changed.notify_one());
         }
     }
 
-    /// Call this after a reply or push for a waiter. Wakes the caller if its wait is over, and plans a yield
-    /// if it has a minority of the leases.
+    /// Call this after a reply or push for a waiter. Wakes the caller if its wait is over, and
+    /// plans a yield if it has a minority of the leases.
     fn advance_waiter(&self, engine: &Engine, WaiterHandle { state, changed }: &WaiterHandle) {
         let (token, is_held) = (&state.config.claim.token, state.is_valid());
         if is_held {
@@ -458,13 +547,22 @@ impl Queue {
         if is_held || state.next_move() != NextMove::Wait {
             return changed.notify_one();
         }
-        let yield_delay = state.has_minority().then(|| engine.node_clocks.yield_delay());
-        let yields_at = self.timetable.lock().schedule_yield(token, yield_delay, engine.clock.now());
+        let yield_delay = state
+            .has_minority()
+            .then(|| engine.node_clocks.yield_delay());
+        let yields_at =
+            self.timetable
+                .lock()
+                .schedule_yield(token, yield_delay, engine.clock.now());
         yields_at.inspect(|at| self.scheduler.wake_at(*at));
     }
 
     /// Changes the timetable, and wakes the heartbeat task if its next deadline is now earlier.
-    fn update_timetable(&self, now: Instant, change: impl FnOnce(&mut Timetable<Arc<WaiterHandle>>)) {
+    fn update_timetable(
+        &self,
+        now: Instant,
+        change: impl FnOnce(&mut Timetable<Arc<WaiterHandle>>),
+    ) {
         let mut timetable = self.timetable.lock();
         change(&mut timetable);
         let next = timetable.next_look(now);
@@ -472,7 +570,8 @@ impl Queue {
         self.scheduler.wake_at(next.unwrap_or(now));
     }
 
-    /// Makes sure that the heartbeat task runs. False if there is no runtime, or if the caller's has ended.
+    /// Makes sure that the heartbeat task runs. False if there is no runtime, or if the caller's
+    /// has ended.
     fn ensure_running(self: &Arc<Self>, engine: &Arc<Engine>) -> bool {
         self.scheduler.is_running(engine.clock.now())
             || engine
@@ -483,12 +582,15 @@ impl Queue {
 
     pub(super) fn forget(&self, token: &Token, now: Instant) {
         let gone = self.timetable.lock().forget(token, now);
-        // Dropped after unlocking the timetable, because this may be the last reference to the token's state.
+        // Dropped after unlocking the timetable, because this may be the last reference to the
+        // token's state.
         drop(gone);
     }
 
     pub(super) fn wake_all(&self) {
-        self.handles().iter().for_each(|handle| handle.changed.notify_one());
+        self.handles()
+            .iter()
+            .for_each(|handle| handle.changed.notify_one());
     }
 
     /// True if the queue has no token left, of a waiter or of a holder.
@@ -509,7 +611,8 @@ impl Queue {
     }
 }
 
-/// What the timetable stores for each waiter: its token's state, and the signal that wakes its caller.
+/// What the timetable stores for each waiter: its token's state, and the signal that wakes its
+/// caller.
 #[derive(Debug)]
 struct WaiterHandle {
     state: Arc<TokenState>,
@@ -529,8 +632,8 @@ struct NodeView {
 }
 
 impl NodeView {
-    /// Records why the node gave no vote to a request from `sent`. A node whose uptime is never known counts
-    /// as failing.
+    /// Records why the node gave no vote to a request from `sent`. A node whose uptime is never
+    /// known counts as failing.
     fn record_failure(&mut self, error: NodeError, sent: Instant) {
         match error {
             NodeError::Withheld { wait: Some(_), .. } => self.withheld = Some(error),
@@ -565,8 +668,8 @@ impl TokenState {
         Place::new(claim, ticket, number.round())
     }
 
-    /// Raises the proposed fence to `later`. The ticket may be too low if a node has lost its counter since
-    /// it was drawn.
+    /// Raises the proposed fence to `later`. The ticket may be too low if a node has lost its
+    /// counter since it was drawn.
     pub(crate) fn propose(&self, later: Ticket) {
         let mut inner = self.lock();
         inner.proposed_fence = inner.proposed_fence.max(later);
@@ -581,25 +684,30 @@ impl TokenState {
     /// Records that node `index`, which is up for `uptime`, pushed a grant.
     pub(crate) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.engine.clock.now();
-        let uptime = (!self.needs_confirmation(index, grant, now)).then(|| self.judged(index, uptime));
-        self.lock().leases.pushed(index, grant.round.into(), grant.fence, uptime, now)
+        let uptime =
+            (!self.needs_confirmation(index, grant, now)).then(|| self.judged(index, uptime));
+        self.lock()
+            .leases
+            .pushed(index, grant.round.into(), grant.fence, uptime, now)
     }
 
-    /// True if node `index` must confirm `grant` in a reply before it counts. Other programs can publish on
-    /// the client's channel.
+    /// True if node `index` must confirm `grant` in a reply before it counts. Other programs can
+    /// publish on the client's channel.
     ///
-    /// SAFETY RULE (protocol §7): a fence that is far ahead of the time counts only if it comes in the node's
-    /// own reply.
+    /// SAFETY RULE (protocol §7): a fence that is far ahead of the time counts only if it comes in
+    /// the node's own reply.
     ///
-    /// SAFETY RULE (protocol §10): a push does not show whether its server has lost leases. On a node that
-    /// may fail over, only a reply counts, because the client checks after each reply which server is the
-    /// primary.
+    /// SAFETY RULE (protocol §10): a push does not show whether its server has lost leases. On a
+    /// node that may fail over, only a reply counts, because the client checks after each reply
+    /// which server is the primary.
     fn needs_confirmation(&self, index: usize, grant: &Grant, now: Instant) -> bool {
         let engine = &self.engine;
         let time = || Fence::from(engine.node_clocks.time(&engine.clock, now));
         grant.needs_confirming
             || self.confirms_grants_of(index)
-            || grant.fence.is_some_and(|fence| fence.is_far_ahead_of(time()))
+            || grant
+                .fence
+                .is_some_and(|fence| fence.is_far_ahead_of(time()))
     }
 
     pub(super) fn confirms_grants_of(&self, index: usize) -> bool {
@@ -618,14 +726,15 @@ impl TokenState {
         !self.lock().leases.minority(now).is_empty()
     }
 
-    /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the client must
-    /// send it to.
+    /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the
+    /// client must send it to.
     pub(crate) fn yield_minority(&self) -> Option<(RequestNumber, Vec<usize>)> {
         let now = self.engine.clock.now();
         self.lock().leases.yield_minority(self.config.term(), now)
     }
 
-    /// Records that the replies to all yields in flight are lost. True if the waiter needs a new token.
+    /// Records that the replies to all yields in flight are lost. True if the waiter needs a new
+    /// token.
     pub(crate) fn yields_lost(&self) -> bool {
         let leases = &mut self.lock().leases;
         leases.yields_lost();

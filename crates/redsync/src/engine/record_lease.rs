@@ -1,8 +1,8 @@
-//! Writing leases that record a fact instead of protecting work: a job's runs and calls, and a semaphore's
-//! capacity.
+//! Writing leases that record a fact instead of protecting work: a job's runs and calls, and a
+//! semaphore's capacity.
 //!
-//! The fact is encoded in the lease's name, token or time left. Such a lease has no guard. The client writes
-//! it to a majority of nodes, and leaves it there.
+//! The fact is encoded in the lease's name, token or time left. Such a lease has no guard. The
+//! client writes it to a majority of nodes, and leaves it there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +18,19 @@ use crate::wait::TryLimit;
 
 impl Engine {
     /// Prepares a request to all nodes to acquire or renew the lease `claim`.
-    pub(crate) fn send_record(self: &Arc<Self>, claim: &Claim, timeout: Duration) -> Answers<Acquired> {
+    pub(crate) fn send_record(
+        self: &Arc<Self>,
+        claim: &Claim,
+        timeout: Duration,
+    ) -> Answers<Acquired> {
         self.broadcast(RequestKind::Acquire, self.everyone(), timeout, |node| {
             let claim = claim.clone();
             async move { node.acquire(&claim).await }
         })
     }
 
-    /// Waits until `on_reply` has accepted the replies of a majority. The other requests finish in the
-    /// background. Errors are reported for the lock `name`.
+    /// Waits until `on_reply` has accepted the replies of a majority. The other requests finish in
+    /// the background. Errors are reported for the lock `name`.
     pub(crate) async fn await_majority<T: Send + 'static>(
         &self,
         name: &LockName,
@@ -40,8 +44,8 @@ impl Engine {
         result
     }
 
-    /// Connects and sends `request`. Repeats it at once if its connections were dead, and after a pause until
-    /// `end` if too few nodes answer.
+    /// Connects and sends `request`. Repeats it at once if its connections were dead, and after a
+    /// pause until `end` if too few nodes answer.
     pub(crate) async fn with_retries<T, R: Future<Output = Result<T, Error>>>(
         &self,
         settings: &Settings,
@@ -51,7 +55,8 @@ impl Engine {
     ) -> Result<T, Error> {
         let mut is_first = true;
         loop {
-            let may_be_stale = self.connect_for_try(settings, limit).await? && std::mem::take(&mut is_first);
+            let may_be_stale =
+                self.connect_for_try(settings, limit).await? && std::mem::take(&mut is_first);
             let sent = self.clock.now();
             let error = match request().await {
                 Ok(answer) => return Ok(answer),
@@ -63,10 +68,19 @@ impl Engine {
         }
     }
 
-    /// Pauses before the next try. Fails with `error` if another try cannot help, or would begin after `end`.
+    /// Pauses before the next try. Fails with `error` if another try cannot help, or would begin
+    /// after `end`.
     pub(crate) async fn pause_before_retry(&self, error: Error, end: Instant) -> Result<(), Error> {
-        let next = self.clock.now() + error.wait_for_restarted().unwrap_or_default().max(RETRY_DELAY);
-        if error.name().is_none() || error.remedy().is_some() || next > end || self.renewer.is_shut_down() {
+        let next = self.clock.now()
+            + error
+                .wait_for_restarted()
+                .unwrap_or_default()
+                .max(RETRY_DELAY);
+        if error.name().is_none()
+            || error.remedy().is_some()
+            || next > end
+            || self.renewer.is_shut_down()
+        {
             return Err(error);
         }
         self.clock.sleep_until(next).await;

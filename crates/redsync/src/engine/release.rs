@@ -1,10 +1,10 @@
-//! Releases a token: for a caller that awaits the outcome, to undo a failed attempt, or in the background for
-//! a dropped guard.
+//! Releases a token: for a caller that awaits the outcome, to undo a failed attempt, or in the
+//! background for a dropped guard.
 //!
-//! The release goes to each node that may have a lease or a queue entry for the token. It is retried with
-//! back-off until each of them has confirmed it or the leases have expired. With `hold_at_least`, an early
-//! release extends the leases instead; see [`MinimumHold`]. [`ending`](super::ending) decides when
-//! the release of a dropped guard is sent.
+//! The release goes to each node that may have a lease or a queue entry for the token. It is
+//! retried with back-off until each of them has confirmed it or the leases have expired. With
+//! `hold_at_least`, an early release extends the leases instead; see [`MinimumHold`].
+//! [`ending`](super::ending) decides when the release of a dropped guard is sent.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -27,28 +27,31 @@ use crate::protocol::{Expiry, Instant, LockName};
 use crate::sync::Mutex;
 
 impl TokenState {
-    /// Releases the token on every node that may have it. Fails unless a majority confirms the release. With
-    /// `fail_fast`, a background task waits for the replies that cannot change the result.
+    /// Releases the token on every node that may have it. Fails unless a majority confirms the
+    /// release. With `fail_fast`, a background task waits for the replies that cannot change the
+    /// result.
     pub(crate) async fn release(self: &Arc<Self>) -> Result<(), Error> {
         let now = self.engine.begin_call()?;
-        // Counts as a task, because the guard is unscheduled before the release is sent, and a shutdown must
-        // wait for that too.
+        // Counts as a task, because the guard is unscheduled before the release is sent, and a
+        // shutdown must wait for that too.
         let _counted = self.engine.tasks.count_task();
         let mut votes = self.prepare_release(false, now);
         votes.decide(self.config.options().fail_fast).await;
         let result = votes.result(&self.config.claim.name);
         if self.lock().leases.is_open() {
             let state = Arc::clone(self);
-            self.engine.finish_in_background(result.is_err(), async move {
-                while votes.next().await.is_some() {}
-                state.retry_release().await;
-            });
+            self.engine
+                .finish_in_background(result.is_err(), async move {
+                    while votes.next().await.is_some() {}
+                    state.retry_release().await;
+                });
         }
         result
     }
 
-    /// Undoes a failed attempt, whose leases would block other clients. Waits until `end` for the nodes that
-    /// have certainly granted or queued the token. The other nodes get their release in the background.
+    /// Undoes a failed attempt, whose leases would block other clients. Waits until `end` for the
+    /// nodes that have certainly granted or queued the token. The other nodes get their release in
+    /// the background.
     pub(crate) async fn undo(self: &Arc<Self>, end: Option<Instant>) {
         let clock = &*self.engine.clock;
         let mut votes = self.prepare_release(true, clock.now());
@@ -56,7 +59,10 @@ impl TokenState {
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
             // Only these replies show a missed hand-over. A second release would find nothing.
-            let replies = LateReplies { votes: Some(votes), state: Arc::clone(self) };
+            let replies = LateReplies {
+                votes: Some(votes),
+                state: Arc::clone(self),
+            };
             self.engine.tasks.run(replies.wait());
         } else {
             drop(votes);
@@ -64,8 +70,8 @@ impl TokenState {
         self.abandon();
     }
 
-    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes did not
-    /// have its leases, only this shows the loss.
+    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes
+    /// did not have its leases, only this shows the loss.
     pub(crate) fn report_release(&self, released: &Result<(), Error>) {
         if let Err(error @ (Error::Taken { .. } | Error::AlreadyExpired { .. })) = released {
             let expected_until = self.lock().expected_until;
@@ -81,7 +87,8 @@ impl TokenState {
         events::released(&self.config.claim.name, released.as_ref());
     }
 
-    /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits first.
+    /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits
+    /// first.
     pub(super) fn release_in_background(self: &Arc<Self>, work: Work, on_outcome: impl OnOutcome) {
         let now = self.engine.clock.now();
         let is_open = {
@@ -92,8 +99,9 @@ impl TokenState {
         self.stop_renewing();
         if !is_open {
             self.expect_no_grants();
-            let nodes =
-                self.engine.everyone().map(|index| NodeError::NotHeld { node: self.node_name(index) });
+            let nodes = self.engine.everyone().map(|index| NodeError::NotHeld {
+                node: self.node_name(index),
+            });
             on_outcome(Err(Error::AlreadyExpired {
                 name: self.name(),
                 operation: Operation::Unlock,
@@ -101,12 +109,16 @@ impl TokenState {
             }));
             return;
         }
-        let release = BackgroundRelease { state: Arc::clone(self), hold: None, on_outcome: Some(on_outcome) };
+        let release = BackgroundRelease {
+            state: Arc::clone(self),
+            hold: None,
+            on_outcome: Some(on_outcome),
+        };
         Ending::spawn(release, work);
     }
 
-    /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a queue entry for
-    /// the token.
+    /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a queue
+    /// entry for the token.
     fn prepare_release(
         self: &Arc<Self>,
         only_known: bool,
@@ -115,39 +127,59 @@ impl TokenState {
         let pending = self.lock().leases.release(only_known, now);
         self.stop_renewing();
         let answers = self.send_release(pending.iter().copied());
-        let mut release = Release { state: Arc::clone(self), pending };
-        answers.quorum_call(Operation::Unlock, move |index, returned| release.record_reply(index, returned))
+        let mut release = Release {
+            state: Arc::clone(self),
+            pending,
+        };
+        answers.quorum_call(Operation::Unlock, move |index, returned| {
+            release.record_reply(index, returned)
+        })
     }
 
     pub(super) fn send_release(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {
-        self.engine.broadcast(RequestKind::Release, nodes, self.config.timing.timeout, |node| {
-            let state = Arc::clone(self);
-            async move {
-                let claim = &state.config.claim;
-                node.release(&claim.name, &claim.token, state.config.options().succession).await
-            }
-        })
+        self.engine.broadcast(
+            RequestKind::Release,
+            nodes,
+            self.config.timing.timeout,
+            |node| {
+                let state = Arc::clone(self);
+                async move {
+                    let claim = &state.config.claim;
+                    node.release(&claim.name, &claim.token, state.config.options().succession)
+                        .await
+                }
+            },
+        )
     }
 
-    /// Sends the release again while some node may have the token: the node may have been out of reach, or an
-    /// older request may arrive late. Stops when the last lease has expired.
+    /// Sends the release again while some node may have the token: the node may have been out of
+    /// reach, or an older request may arrive late. Stops when the last lease has expired.
     pub(crate) async fn retry_release(self: &Arc<Self>) {
         // Returns if no node may have the token, or if other tasks are already releasing it.
         if !self.lock().leases.is_to_be_released() {
             return;
         }
         // Gives up if too many tasks already retry. The leases then expire.
-        let Some(_counted) = self.engine.tasks.begin_release_retry() else { return };
+        let Some(_counted) = self.engine.tasks.begin_release_retry() else {
+            return;
+        };
         let mut pause = Duration::ZERO;
         let mut is_urgent = self.lock().leases.is_release_urgent();
-        while self.lock().leases.is_worth_releasing(self.engine.clock.now()) {
+        while self
+            .lock()
+            .leases
+            .is_worth_releasing(self.engine.clock.now())
+        {
             if !std::mem::take(&mut is_urgent) {
                 pause = (pause * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
                 let horizon = self.lock().leases.horizon();
-                self.engine.clock.sleep_until((self.engine.clock.now() + pause).min(horizon)).await;
+                self.engine
+                    .clock
+                    .sleep_until((self.engine.clock.now() + pause).min(horizon))
+                    .await;
             }
             let release = self.prepare_release(false, self.engine.clock.now());
             if !release.is_open() {
@@ -159,8 +191,8 @@ impl TokenState {
         }
     }
 
-    /// Waits in the background for the outstanding replies to a request for leases. If the token is released
-    /// by then, releases the leases that were granted late.
+    /// Waits in the background for the outstanding replies to a request for leases. If the token is
+    /// released by then, releases the leases that were granted late.
     pub(crate) fn handle_late_grants<T: Send + 'static>(
         self: &Arc<Self>,
         mut votes: QuorumCall<T, impl OnReply<T>>,
@@ -181,8 +213,8 @@ impl TokenState {
         });
     }
 
-    /// Ends the guard of a lock that must stay closed `until` a later time. Returns `None` if the client does
-    /// not hold the lock. The caller must then release it in the usual way.
+    /// Ends the guard of a lock that must stay closed `until` a later time. Returns `None` if the
+    /// client does not hold the lock. The caller must then release it in the usual way.
     pub(crate) fn begin_minimum_hold(self: &Arc<Self>, until: Instant) -> Option<MinimumHold> {
         let now = self.engine.clock.now();
         let (voters, may_be_overtaken) = {
@@ -197,7 +229,12 @@ impl TokenState {
         };
         self.expect_no_grants();
         self.stop_renewing();
-        Some(MinimumHold { state: Arc::clone(self), voters, until, may_be_overtaken })
+        Some(MinimumHold {
+            state: Arc::clone(self),
+            voters,
+            until,
+            may_be_overtaken,
+        })
     }
 }
 
@@ -209,7 +246,11 @@ struct Release {
 }
 
 impl Release {
-    fn record_reply(&mut self, index: usize, returned: Returned<Released>) -> Result<(), NodeError> {
+    fn record_reply(
+        &mut self,
+        index: usize,
+        returned: Returned<Released>,
+    ) -> Result<(), NodeError> {
         self.pending.retain(|other| *other != index);
         let released = returned.inspect_err(|_| self.state.lock().leases.release_lost(index))?;
         let mut inner = self.state.lock();
@@ -224,31 +265,34 @@ impl Release {
                 }
                 Ok(())
             }
-            Released::NotHeld | Released::Left => {
-                Err(NodeError::NotHeld { node: self.state.node_name(index) })
-            }
-            Released::HeldByAnother(holder) => {
-                Err(NodeError::Taken { node: self.state.node_name(index), holder })
-            }
+            Released::NotHeld | Released::Left => Err(NodeError::NotHeld {
+                node: self.state.node_name(index),
+            }),
+            Released::HeldByAnother(holder) => Err(NodeError::Taken {
+                node: self.state.node_name(index),
+                holder,
+            }),
         }
     }
 }
 
-/// Records the outstanding replies as lost, so that the next release goes to those nodes again. Stops
-/// expecting pushed grants.
+/// Records the outstanding replies as lost, so that the next release goes to those nodes again.
+/// Stops expecting pushed grants.
 impl Drop for Release {
     fn drop(&mut self) {
         if !self.pending.is_empty() {
             let mut inner = self.state.lock();
-            self.pending.iter().for_each(|index| inner.leases.release_lost(*index));
+            self.pending
+                .iter()
+                .for_each(|index| inner.leases.release_lost(*index));
             inner.expected_until = None;
         }
         self.state.expect_no_grants();
     }
 }
 
-/// The outstanding replies to the release of a waiter whose caller has returned. Nodes that have not confirmed
-/// it when this is dropped get the release again, even if the runtime is ending.
+/// The outstanding replies to the release of a waiter whose caller has returned. Nodes that have
+/// not confirmed it when this is dropped get the release again, even if the runtime is ending.
 struct LateReplies<H: OnReply<Released>> {
     votes: Option<QuorumCall<Released, H>>,
     state: Arc<TokenState>,
@@ -292,9 +336,16 @@ impl<D: OnOutcome> BackgroundRelease<D> {
 
         let state = Arc::clone(&self.state);
         let delay_ends = state.engine.clock.now() + delay;
-        let until = self.closed_until().map_or(delay_ends, |until| until.max(delay_ends));
+        let until = self
+            .closed_until()
+            .map_or(delay_ends, |until| until.max(delay_ends));
         let voters = state.lock().leases.holders();
-        self.hold = Some(MinimumHold { state, voters, until, may_be_overtaken: false });
+        self.hold = Some(MinimumHold {
+            state,
+            voters,
+            until,
+            may_be_overtaken: false,
+        });
     }
 
     pub(super) const fn is_unreported(&self) -> bool {
@@ -306,8 +357,12 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         let state = Arc::clone(&self.state);
         match &self.hold {
             None => {
-                self.await_replies(state.prepare_release(false, state.engine.clock.now()), true, progress)
-                    .await;
+                self.await_replies(
+                    state.prepare_release(false, state.engine.clock.now()),
+                    true,
+                    progress,
+                )
+                .await;
             }
             Some(hold) => {
                 let fail_fast = state.config.options().fail_fast;
@@ -344,10 +399,12 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         match &self.hold {
             None => state.retry_release().await,
             Some(hold) if hold.may_be_overtaken => {
-                // A renewal that a node applies late would set the lease to the usual expiry, which may end
-                // too early.
+                // A renewal that a node applies late would set the lease to the usual expiry, which
+                // may end too early.
                 let clock = &state.engine.clock;
-                clock.sleep_until(clock.now() + state.config.timing.timeout).await;
+                clock
+                    .sleep_until(clock.now() + state.config.timing.timeout)
+                    .await;
                 hold.send().finish().await;
             }
             Some(_) => {}
@@ -360,10 +417,11 @@ pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
 
 impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
 
-/// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken `until` an instant.
+/// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken `until` an
+/// instant.
 ///
-/// The client sets its leases to expire then, and forgets them. So the nodes need no special command, and no
-/// client holds the lock meanwhile.
+/// The client sets its leases to expire then, and forgets them. So the nodes need no special
+/// command, and no client holds the lock meanwhile.
 pub(crate) struct MinimumHold {
     state: Arc<TokenState>,
     /// The nodes that may have the lease.
@@ -374,11 +432,18 @@ pub(crate) struct MinimumHold {
 }
 
 impl MinimumHold {
-    /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain, unless the
-    /// process exits first.
+    /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain,
+    /// unless the process exits first.
     pub(crate) fn run(self, work: Work, on_outcome: impl OnOutcome) {
         let state = Arc::clone(&self.state);
-        Ending::spawn(BackgroundRelease { state, hold: Some(self), on_outcome: Some(on_outcome) }, work);
+        Ending::spawn(
+            BackgroundRelease {
+                state,
+                hold: Some(self),
+                on_outcome: Some(on_outcome),
+            },
+            work,
+        );
     }
 
     /// Sets the leases to expire at `until`.
@@ -397,22 +462,27 @@ impl MinimumHold {
     }
 }
 
-/// The background releases that are not sent yet. A try for the same lock waits for them; otherwise it would
-/// find the lock taken by a guard that the program has just dropped.
+/// The background releases that are not sent yet. A try for the same lock waits for them; otherwise
+/// it would find the lock taken by a guard that the program has just dropped.
 ///
 /// Each lock has a channel, which closes when its last release is sent.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReleases(Mutex<HashMap<LockName, watch::Sender<()>>>);
 
 impl PendingReleases {
-    /// Wraps `release`, which counts as pending from now until its first poll has sent the requests.
+    /// Wraps `release`, which counts as pending from now until its first poll has sent the
+    /// requests.
     pub(crate) fn track<R: Future<Output = ()>>(
         self: &Arc<Self>,
         name: LockName,
         release: R,
     ) -> impl Future<Output = ()> + use<R> {
         let receiver = Some(self.0.lock().entry(name.clone()).or_default().subscribe());
-        let mut unsent = Some(PendingRelease { pending_releases: Arc::clone(self), name, receiver });
+        let mut unsent = Some(PendingRelease {
+            pending_releases: Arc::clone(self),
+            name,
+            receiver,
+        });
         async move {
             let mut release = pin!(release);
             poll_fn(|context| {
@@ -423,7 +493,8 @@ impl PendingReleases {
         }
     }
 
-    /// Returns a future that completes when the releases of `name` are sent. `None` if none is pending.
+    /// Returns a future that completes when the releases of `name` are sent. `None` if none is
+    /// pending.
     pub(crate) fn sent(&self, name: &LockName) -> Option<impl Future<Output = ()> + use<>> {
         let channel = self.0.lock().get(name)?.clone();
         Some(async move { channel.closed().await })

@@ -1,8 +1,8 @@
 //! The renewal of one guard, and the report of its loss (protocol §8).
 //!
-//! Each guard plans its next renewal. The [`renewer`](super::renewer) asks it at that time what is due, and
-//! spawns a [`Renewal`], which plans the next one when it ends. Tasks that wait for the loss register their
-//! wakers here.
+//! Each guard plans its next renewal. The [`renewer`](super::renewer) asks it at that time what is
+//! due, and spawns a [`Renewal`], which plans the next one when it ends. Tasks that wait for the
+//! loss register their wakers here.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::events::{self, LossReason};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
 
-/// A lost guard that is not reported yet. Dropping this reports it, so the report survives the end of a
-/// runtime.
+/// A lost guard that is not reported yet. Dropping this reports it, so the report survives the end
+/// of a runtime.
 pub(crate) struct PendingLoss(pub(crate) Arc<TokenState>);
 
 impl Drop for PendingLoss {
@@ -41,7 +41,8 @@ impl TokenState {
         self.engine.renewer.add(self);
     }
 
-    /// Gives the guards of one `caller` the same schedule, so that their renewals are sent in one batch.
+    /// Gives the guards of one `caller` the same schedule, so that their renewals are sent in one
+    /// batch.
     pub(crate) fn renew_together(guards: &[Arc<Self>], caller: Caller) {
         let jitter = rand::random();
         for state in guards {
@@ -49,7 +50,10 @@ impl TokenState {
             state.start_renewing();
             state.belongs_to(caller);
         }
-        let first = guards.iter().filter_map(|state| state.lock().renewal.renew_at).min();
+        let first = guards
+            .iter()
+            .filter_map(|state| state.lock().renewal.renew_at)
+            .min();
         for state in guards {
             state.lock().renewal.renew_at = first;
             state.engine.renewer.reschedule(state);
@@ -74,8 +78,9 @@ impl TokenState {
         if !is_lost {
             return events::held(|| self.held_for());
         }
-        // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a task of
-        // its own, because it may need a mutex that the caller holds. Without a runtime, it runs here.
+        // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a
+        // task of its own, because it may need a mutex that the caller holds. Without a runtime, it
+        // runs here.
         let pending = PendingLoss(Arc::clone(self));
         match self.engine.tasks.runtime() {
             Some(runtime) => drop(runtime.spawn(async move { drop(pending) })),
@@ -83,10 +88,13 @@ impl TokenState {
         }
     }
 
-    /// Plans a renewal after a third of the remaining time, less a jitter of up to 10 %. The jitter spreads
-    /// the renewals of guards that were acquired at the same time.
+    /// Plans a renewal after a third of the remaining time, less a jitter of up to 10 %. The jitter
+    /// spreads the renewals of guards that were acquired at the same time.
     fn plan_renewal(&self, inner: &mut Inner, now: Instant) {
-        let left = inner.leases.valid_until().map_or(Duration::ZERO, |end| end.saturating_since(now));
+        let left = inner
+            .leases
+            .valid_until()
+            .map_or(Duration::ZERO, |end| end.saturating_since(now));
         let (third, jitter) = (left / 3, inner.renewal.jitter.unwrap_or_else(rand::random));
         let pause = (third - third / 2_550 * u32::from(jitter)).max(Duration::from_millis(1));
         let at = now + pause;
@@ -94,30 +102,44 @@ impl TokenState {
         inner.renewal.renew_at = is_renewed.then_some(at);
     }
 
-    /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would not
-    /// prolong the guard.
-    fn capped_expiry(&self, Inner { leases, renewal, .. }: &Inner, now: Instant) -> Option<Expiry> {
-        let Some(max_hold) = self.config.options().max_hold else { return Some(renewal.expiry) };
+    /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would
+    /// not prolong the guard.
+    fn capped_expiry(
+        &self,
+        Inner {
+            leases, renewal, ..
+        }: &Inner,
+        now: Instant,
+    ) -> Option<Expiry> {
+        let Some(max_hold) = self.config.options().max_hold else {
+            return Some(renewal.expiry);
+        };
         let left = (renewal.since + max_hold).saturating_since(now);
         if left >= renewal.expiry.as_duration() {
             return Some(renewal.expiry);
         }
         let expiry = Expiry::new(left).ok()?;
         let end = now + self.config.retimed(expiry).ok()?.trusted();
-        // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a little.
-        // That is not worth a request.
-        let is_worthwhile = end > leases.valid_until()? + self.config.timing.drift.as_duration() * 2;
+        // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a
+        // little. That is not worth a request.
+        let is_worthwhile =
+            end > leases.valid_until()? + self.config.timing.drift.as_duration() * 2;
         is_worthwhile.then_some(expiry)
     }
 
-    /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is due, this
-    /// records it as in flight.
+    /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is
+    /// due, this records it as in flight.
     pub(crate) fn due(&self, now: Instant, early: Duration) -> Due {
-        let Inner { leases, renewal, .. } = &mut *self.lock();
-        // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result of a
-        // request.
-        let Some(end) = leases.valid_until().filter(|end| now < *end) else { return Due::Loss };
-        // Without this cap, a guard with an expiry of a few milliseconds would be renewed in a busy loop.
+        let Inner {
+            leases, renewal, ..
+        } = &mut *self.lock();
+        // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result
+        // of a request.
+        let Some(end) = leases.valid_until().filter(|end| now < *end) else {
+            return Due::Loss;
+        };
+        // Without this cap, a guard with an expiry of a few milliseconds would be renewed in a busy
+        // loop.
         let early = early.min(end.saturating_since(now) / 16);
         let is_due = match renewal.in_flight {
             // A renewal that stalled with its runtime does not prevent others.
@@ -129,8 +151,8 @@ impl TokenState {
         }
         (renewal.renew_at, renewal.in_flight) = (None, None);
         if self.engine.renewer.is_shut_down() {
-            // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until it returns.
-            // Its signal ends as if renewal had stopped.
+            // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until
+            // it returns. Its signal ends as if renewal had stopped.
             if renewal.threads == 0 {
                 return Due::Nothing;
             }
@@ -142,26 +164,37 @@ impl TokenState {
         Due::Renewal
     }
 
-    /// Runs the renewal that [`due`](Self::due) recorded. Cancel safe: dropping the future plans the next
-    /// one.
+    /// Runs the renewal that [`due`](Self::due) recorded. Cancel safe: dropping the future plans
+    /// the next one.
     pub(crate) fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let number = self.lock().renewal.last_number;
-        Renewal { state: self, number, result: None }.run()
+        Renewal {
+            state: self,
+            number,
+            result: None,
+        }
+        .run()
     }
 
-    /// Extends the leases of a guard that comes from the queue, in two cases. If some grants are unconfirmed,
-    /// the extension makes them count. If the guard is not renewed and has used up a tenth of its time in the
-    /// queue, a background extension restores its full expiry. A failure is not returned; it shows in the
-    /// guard's validity.
+    /// Extends the leases of a guard that comes from the queue, in two cases. If some grants are
+    /// unconfirmed, the extension makes them count. If the guard is not renewed and has used up a
+    /// tenth of its time in the queue, a background extension restores its full expiry. A failure
+    /// is not returned; it shows in the guard's validity.
     pub(crate) async fn top_up(self: &Arc<Self>) {
         let expiry = self.config.timing.expiry;
         let has_unconfirmed = self.lock().leases.has_unconfirmed();
         // If nodes must confirm pushed grants, they are doing so already.
-        if has_unconfirmed && !(0..self.engine.quorum.nodes()).any(|index| self.confirms_grants_of(index)) {
+        if has_unconfirmed
+            && !(0..self.engine.quorum.nodes()).any(|index| self.confirms_grants_of(index))
+        {
             let _ = self.extend(expiry).await;
-        } else if !self.config.options().renew && self.remaining() < self.config.trusted().mul_f64(0.9) {
+        } else if !self.config.options().renew
+            && self.remaining() < self.config.trusted().mul_f64(0.9)
+        {
             let state = Arc::clone(self);
-            self.engine.tasks.run(async move { _ = state.extend(expiry).await });
+            self.engine
+                .tasks
+                .run(async move { _ = state.extend(expiry).await });
         }
     }
 
@@ -186,7 +219,11 @@ impl TokenState {
             let (name, operation, nodes) = (self.name(), Operation::Extend, vec![denial.clone()]);
             self.record_extension(&Err(match denial {
                 NodeError::Taken { .. } => Error::taken(name, operation, nodes),
-                _ => Error::AlreadyExpired { name, operation, nodes },
+                _ => Error::AlreadyExpired {
+                    name,
+                    operation,
+                    nodes,
+                },
             }));
         }
         self.validity_changed();
@@ -198,8 +235,8 @@ impl TokenState {
         self.wake_loss_waiters();
     }
 
-    /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost) reports it
-    /// as the cause.
+    /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost)
+    /// reports it as the cause.
     pub(super) fn record_extension(&self, result: &Result<(), Error>) {
         // The loss is not its own cause.
         if let Err(Error::Lost(_)) = result {
@@ -210,12 +247,18 @@ impl TokenState {
         drop(previous);
     }
 
-    /// Reports the end of the guard. This may run the program's `on_lost` and its tracing subscriber.
+    /// Reports the end of the guard. This may run the program's `on_lost` and its tracing
+    /// subscriber.
     pub(crate) fn report_end(&self) {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
             Standing::Lost => {
                 let lost = self.lost();
-                events::lost(lost.name(), self.reason_for(&lost), lost.cause(), self.held_for());
+                events::lost(
+                    lost.name(),
+                    self.reason_for(&lost),
+                    lost.cause(),
+                    self.held_for(),
+                );
                 events::held(|| self.held_for());
                 if let Some(hook) = &self.config.options().on_lost {
                     hook.call(&lost);
@@ -251,23 +294,35 @@ impl TokenState {
         Lost::new(self.name(), self.standing() == Standing::Released, cause)
     }
 
-    /// When the guard becomes at risk: less than half of its expiry is left. `None` while renewals succeed.
+    /// When the guard becomes at risk: less than half of its expiry is left. `None` while renewals
+    /// succeed.
     pub(crate) fn at_risk_from(&self) -> Option<Instant> {
-        let Inner { leases, renewal, .. } = &*self.lock();
+        let Inner {
+            leases, renewal, ..
+        } = &*self.lock();
         let is_as_planned =
             !renewal.is_failing && (renewal.renew_at.is_some() || renewal.in_flight.is_some());
-        (!is_as_planned).then(|| leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
+        (!is_as_planned)
+            .then(|| leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
     }
 
-    /// Until when work under the guard may go on, unless a renewal succeeds. `None` if it must stop at `now`.
+    /// Until when work under the guard may go on, unless a renewal succeeds. `None` if it must stop
+    /// at `now`.
     pub(crate) fn may_work_until(&self, now: Instant) -> Option<Instant> {
-        let Inner { leases, renewal, .. } = &mut *self.lock();
+        let Inner {
+            leases, renewal, ..
+        } = &mut *self.lock();
         let is_held = leases.standing(now) == Standing::Held;
-        renewal.stop_at.into_iter().chain(leases.valid_until()).min().filter(|end| is_held && now < *end)
+        renewal
+            .stop_at
+            .into_iter()
+            .chain(leases.valid_until())
+            .min()
+            .filter(|end| is_held && now < *end)
     }
 
-    /// Registers `waker` for [`wake_loss_waiters`](Self::wake_loss_waiters), and returns its key. With the
-    /// `key` of an earlier call, it replaces that waker.
+    /// Registers `waker` for [`wake_loss_waiters`](Self::wake_loss_waiters), and returns its key.
+    /// With the `key` of an earlier call, it replaces that waker.
     pub(crate) fn listen(&self, key: Option<u64>, waker: &Waker) -> u64 {
         let mut inner = self.lock();
         let loss_wakers = &mut inner.loss_wakers;
@@ -275,7 +330,11 @@ impl TokenState {
             loss_wakers.last_key += 1;
             loss_wakers.last_key
         });
-        let previous = match loss_wakers.wakers.iter_mut().find(|(other, _)| *other == key) {
+        let previous = match loss_wakers
+            .wakers
+            .iter_mut()
+            .find(|(other, _)| *other == key)
+        {
             Some((_, stored)) if stored.will_wake(waker) => None,
             Some((_, stored)) => Some(std::mem::replace(stored, waker.clone())),
             None => {
@@ -284,7 +343,8 @@ impl TokenState {
             }
         };
         drop(inner);
-        // Dropped after unlocking, because dropping a waker may drop a task that also waits for this guard.
+        // Dropped after unlocking, because dropping a waker may drop a task that also waits for
+        // this guard.
         drop(previous);
         key
     }
@@ -292,14 +352,17 @@ impl TokenState {
     pub(crate) fn stop_listening(&self, key: u64) {
         let mut inner = self.lock();
         let loss_wakers = &mut inner.loss_wakers;
-        let at = loss_wakers.wakers.iter().position(|(other, _)| *other == key);
+        let at = loss_wakers
+            .wakers
+            .iter()
+            .position(|(other, _)| *other == key);
         let waker = at.map(|at| loss_wakers.wakers.swap_remove(at));
         drop(inner);
         drop(waker);
     }
 
-    /// Wakes the tasks that wait for the loss. Each checks the guard, and registers again if it is still
-    /// valid.
+    /// Wakes the tasks that wait for the loss. Each checks the guard, and registers again if it is
+    /// still valid.
     pub(crate) fn wake_loss_waiters(&self) {
         let wakers = std::mem::take(&mut self.lock().loss_wakers.wakers);
         wake(wakers);
@@ -335,8 +398,8 @@ impl TokenState {
     }
 }
 
-/// Exists while a thread works under a guard. The guard is then renewed even through a shutdown, and through
-/// the end of its runtime.
+/// Exists while a thread works under a guard. The guard is then renewed even through a shutdown,
+/// and through the end of its runtime.
 pub(crate) struct ThreadAtWork(Arc<TokenState>);
 
 impl ThreadAtWork {
@@ -364,7 +427,8 @@ pub(crate) enum Due {
 
 /// The renewal schedule of one guard.
 pub(super) struct RenewalState {
-    /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in flight.
+    /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in
+    /// flight.
     renew_at: Option<Instant>,
     /// The number of the renewal in flight, and when it counts as stalled.
     in_flight: Option<(u32, Instant)>,
@@ -377,8 +441,8 @@ pub(super) struct RenewalState {
     since: Instant,
     /// The task or thread that holds the guard.
     caller: Caller,
-    /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one for each
-    /// renewal.
+    /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one
+    /// for each renewal.
     jitter: Option<u8>,
     /// How many threads work under the guard.
     threads: u32,
@@ -410,7 +474,11 @@ impl Inner {
     /// The next renewal or the loss, whichever comes first.
     pub(crate) fn next_deadline(&self) -> Instant {
         let end = self.leases.valid_until().unwrap_or_default();
-        let next = self.renewal.in_flight.map(|(_, until)| until).or(self.renewal.renew_at);
+        let next = self
+            .renewal
+            .in_flight
+            .map(|(_, until)| until)
+            .or(self.renewal.renew_at);
         next.map_or(end, |next| next.min(end))
     }
 }
@@ -423,16 +491,16 @@ struct Renewal {
 }
 
 impl Renewal {
-    /// Extends the leases. If that fails, it releases nothing, and the guard is renewed again while it is
-    /// valid.
+    /// Extends the leases. If that fails, it releases nothing, and the guard is renewed again while
+    /// it is valid.
     async fn run(mut self) {
         let state = Arc::clone(&self.state);
         if state.engine.may_fail_over() {
             // Waiting for unreachable sentinels must not use up the request's time-out.
             Box::pin(state.reconnect()).await;
         }
-        // SAFETY RULE (protocol §8): extending cannot revive a lost guard, and would only block other
-        // clients.
+        // SAFETY RULE (protocol §8): extending cannot revive a lost guard, and would only block
+        // other clients.
         if !state.is_valid() {
             return;
         }
@@ -456,7 +524,10 @@ impl Drop for Renewal {
         let (was_failing, is_failing) = {
             let inner = &mut *state.lock();
             let renewal = &mut inner.renewal;
-            if renewal.in_flight.is_none_or(|(number, _)| number != self.number) {
+            if renewal
+                .in_flight
+                .is_none_or(|(number, _)| number != self.number)
+            {
                 // It stalled, and another renewal has begun since.
                 return;
             }
@@ -466,7 +537,9 @@ impl Drop for Renewal {
                 Some(Err(_)) => {
                     renewal.is_failing = true;
                     let share = rand::rng().random_range(0.5..=1.0);
-                    let pause = (left / 8).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY).mul_f64(share);
+                    let pause = (left / 8)
+                        .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+                        .mul_f64(share);
                     renewal.renew_at = Some(now + pause);
                 }
                 Some(Ok(())) => {
@@ -488,7 +561,9 @@ impl Drop for Renewal {
             let name = &state.config.claim.name;
             match &result {
                 Some(Ok(())) => events::renewed(name, left, was_failing),
-                Some(Err(error)) => events::not_renewed(name, left, error, is_failing && !was_failing),
+                Some(Err(error)) => {
+                    events::not_renewed(name, left, error, is_failing && !was_failing)
+                }
                 None => {}
             }
         }
@@ -512,7 +587,7 @@ fn wake(wakers: Vec<(u64, Waker)>) {
 /// How long after its time-outs a renewal counts as stalled with its runtime.
 const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The delay after a failed renewal is an eighth of the remaining time, within these bounds, less a jitter of
-/// up to 50 %.
+/// The delay after a failed renewal is an eighth of the remaining time, within these bounds, less a
+/// jitter of up to 50 %.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -1,11 +1,12 @@
 //! The deadlines of all guards of a client, and the tasks that serve them (protocol §8).
 //!
-//! The [`Renewer`] keeps all guards in one map, ordered by their next deadline: a renewal or the end of the
-//! validity. Each runtime that uses the client has one task that sleeps until the first deadline. The task
-//! that wakes first spawns the renewals that are due, and reports the guards that are lost. So guards are
-//! renewed as long as any of these runtimes runs.
+//! The [`Renewer`] keeps all guards in one map, ordered by their next deadline: a renewal or the
+//! end of the validity. Each runtime that uses the client has one task that sleeps until the first
+//! deadline. The task that wakes first spawns the renewals that are due, and reports the guards
+//! that are lost. So guards are renewed as long as any of these runtimes runs.
 //!
-//! A guard's validity depends only on its leases and the clock, so it ends on time even if no task runs.
+//! A guard's validity depends only on its leases and the clock, so it ends on time even if no task
+//! runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,7 +48,9 @@ struct Deadlines {
 
 impl Deadlines {
     fn has_task_in(&self, runtime: Id) -> bool {
-        self.alarms.iter().any(|alarm| alarm.runtime.id() == runtime)
+        self.alarms
+            .iter()
+            .any(|alarm| alarm.runtime.id() == runtime)
     }
 }
 
@@ -68,7 +71,12 @@ struct Alarm {
 impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let (deadlines, renewals) = (Mutex::default(), Arc::default());
-        Arc::new(Self { clock, deadlines, renewals, is_shut_down: AtomicBool::new(false) })
+        Arc::new(Self {
+            clock,
+            deadlines,
+            renewals,
+            is_shut_down: AtomicBool::new(false),
+        })
     }
 
     /// Makes sure that `runtime` has a task that serves the deadlines.
@@ -86,10 +94,18 @@ impl Renewer {
             return;
         }
         let wake_up = Arc::<Notify>::default();
-        deadlines.alarms.push(Alarm { runtime: runtime.clone(), at: None, wake_up: Arc::clone(&wake_up) });
+        deadlines.alarms.push(Alarm {
+            runtime: runtime.clone(),
+            at: None,
+            wake_up: Arc::clone(&wake_up),
+        });
         drop(deadlines);
-        let task =
-            Task { renewer: Arc::downgrade(self), wake_up, is_spare: is_spare(id), has_started: false };
+        let task = Task {
+            renewer: Arc::downgrade(self),
+            wake_up,
+            is_spare: is_spare(id),
+            has_started: false,
+        };
         let handle = runtime.clone();
         run_off_worker(runtime, move || spawn_on(&handle, task.run()));
     }
@@ -99,7 +115,8 @@ impl Renewer {
         self.schedule(guard, |_| true);
     }
 
-    /// Call this when the next deadline of `guard` has changed. Does nothing if the guard is not scheduled.
+    /// Call this when the next deadline of `guard` has changed. Does nothing if the guard is not
+    /// scheduled.
     pub(crate) fn reschedule(&self, guard: &Arc<TokenState>) {
         self.schedule(guard, |previous| previous.is_some());
     }
@@ -114,13 +131,20 @@ impl Renewer {
             deadlines.guards.remove(&previous);
         }
         deadlines.last_number += 1;
-        let deadline = Deadline { at: inner.next_deadline(), number: deadlines.last_number };
+        let deadline = Deadline {
+            at: inner.next_deadline(),
+            number: deadlines.last_number,
+        };
         deadlines.guards.insert(deadline, Arc::clone(guard));
         inner.deadline = Some(deadline);
         drop(inner);
         // A task that wakes earlier finds this deadline then.
         let mut late = Vec::new();
-        for alarm in deadlines.alarms.iter_mut().filter(|alarm| alarm.at.is_none_or(|at| deadline.at < at)) {
+        for alarm in deadlines
+            .alarms
+            .iter_mut()
+            .filter(|alarm| alarm.at.is_none_or(|at| deadline.at < at))
+        {
             alarm.at = Some(deadline.at);
             late.push((alarm.runtime.clone(), Arc::clone(&alarm.wake_up)));
         }
@@ -134,10 +158,13 @@ impl Renewer {
     pub(crate) fn remove(&self, guard: &TokenState) -> bool {
         let mut deadlines = self.deadlines.lock();
         let deadline = guard.lock().deadline.take();
-        deadline.and_then(|deadline| deadlines.guards.remove(&deadline)).is_some()
+        deadline
+            .and_then(|deadline| deadlines.guards.remove(&deadline))
+            .is_some()
     }
 
-    /// Stops starting renewals, except for guards under which a thread works. Losses are still reported.
+    /// Stops starting renewals, except for guards under which a thread works. Losses are still
+    /// reported.
     pub(crate) fn shut_down(&self) {
         self.is_shut_down.store(true, Ordering::SeqCst);
     }
@@ -153,25 +180,35 @@ impl Renewer {
 
     /// True if `predicate` holds for some guard. Scans all guards.
     pub(crate) fn any(&self, predicate: impl Fn(&TokenState) -> bool) -> bool {
-        self.deadlines.lock().guards.values().any(|guard| predicate(guard))
+        self.deadlines
+            .lock()
+            .guards
+            .values()
+            .any(|guard| predicate(guard))
     }
 
     pub(crate) fn guards(&self) -> usize {
         self.deadlines.lock().guards.len()
     }
 
-    /// Warns if guards outlive the last runtime. A runtime drops its tasks in any order, so the guards that
-    /// exist now may be about to end too. Therefore this checks a little later.
+    /// Warns if guards outlive the last runtime. A runtime drops its tasks in any order, so the
+    /// guards that exist now may be about to end too. Therefore this checks a little later.
     fn warn_of_surviving_guards(self: &Arc<Self>) {
         let Some(spare) = spare_runtime() else { return };
         let renewer = Arc::downgrade(self);
 
         let check = async move {
             tokio::time::sleep(RUNTIME_END_GRACE).await;
-            let Some(renewer) = renewer.upgrade() else { return };
+            let Some(renewer) = renewer.upgrade() else {
+                return;
+            };
 
             let deadlines = renewer.deadlines.lock();
-            let unserved = if deadlines.alarms.is_empty() { deadlines.guards.len() } else { 0 };
+            let unserved = if deadlines.alarms.is_empty() {
+                deadlines.guards.len()
+            } else {
+                0
+            };
             drop(deadlines);
             if unserved > 0 {
                 events::last_runtime_ended(unserved);
@@ -184,11 +221,20 @@ impl Renewer {
     fn run_due(&self, now: Instant) {
         let (mut renewals, mut lost) = (Vec::new(), Vec::new());
         let mut deadlines = self.deadlines.lock();
-        let soon = Deadline { at: now + COALESCE_WINDOW, number: u64::MAX };
+        let soon = Deadline {
+            at: now + COALESCE_WINDOW,
+            number: u64::MAX,
+        };
         // Collected first, because a guard that is put back may be due again at the same time.
-        let due: Vec<Deadline> = deadlines.guards.range(..=soon).map(|(deadline, _)| *deadline).collect();
+        let due: Vec<Deadline> = deadlines
+            .guards
+            .range(..=soon)
+            .map(|(deadline, _)| *deadline)
+            .collect();
         for deadline in due {
-            let Some(guard) = deadlines.guards.remove(&deadline) else { continue };
+            let Some(guard) = deadlines.guards.remove(&deadline) else {
+                continue;
+            };
             let due = guard.due(now, COALESCE_WINDOW);
             if due == Due::Loss {
                 guard.lock().deadline = None;
@@ -200,20 +246,25 @@ impl Renewer {
             }
             // The guard stays scheduled, because its validity may end before the renewal succeeds.
             let mut inner = guard.lock();
-            let next = Deadline { at: inner.next_deadline(), ..deadline };
+            let next = Deadline {
+                at: inner.next_deadline(),
+                ..deadline
+            };
             inner.deadline = Some(next);
             drop(inner);
             deadlines.guards.insert(next, guard);
         }
         drop(deadlines);
-        // SAFETY RULE (protocol §8): a loss is signalled on time. Waking the tasks that must stop working
-        // comes first.
-        lost.iter().for_each(|PendingLoss(guard)| guard.wake_loss_waiters());
+        // SAFETY RULE (protocol §8): a loss is signalled on time. Waking the tasks that must stop
+        // working comes first.
+        lost.iter()
+            .for_each(|PendingLoss(guard)| guard.wake_loss_waiters());
         for renewal in renewals {
             tokio::spawn(renewal);
         }
         if !lost.is_empty() {
-            // Reported last and in a task of its own, because the program's `on_lost` may block the worker.
+            // Reported last and in a task of its own, because the program's `on_lost` may block the
+            // worker.
             tokio::spawn(async move { drop(lost) });
         }
     }
@@ -222,7 +273,11 @@ impl Renewer {
 /// Ends the tasks.
 impl Drop for Renewer {
     fn drop(&mut self) {
-        self.deadlines.get_mut().alarms.iter().for_each(|alarm| alarm.wake_up.notify_one());
+        self.deadlines
+            .get_mut()
+            .alarms
+            .iter()
+            .for_each(|alarm| alarm.wake_up.notify_one());
     }
 }
 
@@ -249,7 +304,8 @@ impl Task {
         }
     }
 
-    /// Does what is due. Returns the clock and the time of the next pass, or `None` if the task ends.
+    /// Does what is due. Returns the clock and the time of the next pass, or `None` if the task
+    /// ends.
     fn pass(&self) -> Option<(Arc<dyn Clock>, Option<Instant>)> {
         let renewer = self.renewer.upgrade()?;
         let now = renewer.clock.now();
@@ -261,33 +317,51 @@ impl Task {
             return None;
         }
         let first = deadlines.guards.keys().next().map(|deadline| deadline.at);
-        // The alarm stays set although its guard may be gone. Otherwise a program that locks in a loop would
-        // wake the task for each lock.
+        // The alarm stays set although its guard may be gone. Otherwise a program that locks in a
+        // loop would wake the task for each lock.
         let alarm = &mut deadlines.alarms[index];
-        alarm.at = first.into_iter().chain(alarm.at.filter(|at| *at > now)).min();
+        alarm.at = first
+            .into_iter()
+            .chain(alarm.at.filter(|at| *at > now))
+            .min();
         Some((Arc::clone(&renewer.clock), alarm.at))
     }
 
     fn index_in(&self, deadlines: &Deadlines) -> Option<usize> {
-        deadlines.alarms.iter().position(|alarm| Arc::ptr_eq(&alarm.wake_up, &self.wake_up))
+        deadlines
+            .alarms
+            .iter()
+            .position(|alarm| Arc::ptr_eq(&alarm.wake_up, &self.wake_up))
     }
 }
 
-/// The blocking threads of a runtime outlive its tasks. So the spare runtime takes over for their guards.
+/// The blocking threads of a runtime outlive its tasks. So the spare runtime takes over for their
+/// guards.
 impl Drop for Task {
     fn drop(&mut self) {
-        let Some(renewer) = self.renewer.upgrade() else { return };
+        let Some(renewer) = self.renewer.upgrade() else {
+            return;
+        };
         let (_alarm, is_last) = {
             let mut deadlines = renewer.deadlines.lock();
-            let Some(index) = self.index_in(&deadlines) else { return };
-            (deadlines.alarms.swap_remove(index), deadlines.alarms.is_empty())
+            let Some(index) = self.index_in(&deadlines) else {
+                return;
+            };
+            (
+                deadlines.alarms.swap_remove(index),
+                deadlines.alarms.is_empty(),
+            )
         };
         // The task has not ended by itself, because its alarm was still there.
         if !is_refused_by_closing_runtime() {
             mark_dropping_thread();
         }
 
-        if let Some(spare) = renewer.any(TokenState::is_on_thread).then(spare_runtime).flatten() {
+        if let Some(spare) = renewer
+            .any(TokenState::is_on_thread)
+            .then(spare_runtime)
+            .flatten()
+        {
             renewer.serve_in(spare);
         } else if self.has_started && is_last && renewer.guards() > 0 {
             renewer.warn_of_surviving_guards();
@@ -298,6 +372,6 @@ impl Drop for Task {
 /// How long a runtime may take to drop all its tasks.
 const RUNTIME_END_GRACE: Duration = Duration::from_millis(500);
 
-/// Deadlines that are this close are served together. That saves wake-ups, and the requests share their
-/// writes.
+/// Deadlines that are this close are served together. That saves wake-ups, and the requests share
+/// their writes.
 const COALESCE_WINDOW: Duration = Duration::from_millis(5);

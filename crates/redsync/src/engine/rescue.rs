@@ -1,8 +1,8 @@
 //! Finishes the releases whose runtime ends before they do, as at the end of `main`.
 //!
-//! A runtime that ends drops its tasks, and a dropped release moves to the spare runtime. The last such task
-//! blocks for a moment, so that the locks are free when the runtime has ended. The exit of the process waits
-//! for the releases that are left. Any number of releases share these waits.
+//! A runtime that ends drops its tasks, and a dropped release moves to the spare runtime. The last
+//! such task blocks for a moment, so that the locks are free when the runtime has ended. The exit
+//! of the process waits for the releases that are left. Any number of releases share these waits.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,8 @@ pub(crate) struct Rescues {
     scopes: Mutex<Vec<Weak<RescueScope>>>,
     state: Mutex<State>,
     changed: Condvar,
-    /// True if the program's own wait for the pending releases has timed out. Nothing waits for them again.
+    /// True if the program's own wait for the pending releases has timed out. Nothing waits for
+    /// them again.
     is_given_up: AtomicBool,
 }
 
@@ -58,11 +59,19 @@ impl Rescues {
         let mut scopes = self.scopes.lock();
         // Collected, so that the last reference to a scope is not dropped under the mutex.
         let alive: Vec<_> = scopes.iter().filter_map(Weak::upgrade).collect();
-        let scope = alive.iter().find(|scope| scope.runtime == runtime).cloned().unwrap_or_else(|| {
-            let scope = Arc::new(RescueScope { rescues: Arc::clone(self), runtime, waits: false.into() });
-            *scopes = alive.iter().chain([&scope]).map(Arc::downgrade).collect();
-            scope
-        });
+        let scope = alive
+            .iter()
+            .find(|scope| scope.runtime == runtime)
+            .cloned()
+            .unwrap_or_else(|| {
+                let scope = Arc::new(RescueScope {
+                    rescues: Arc::clone(self),
+                    runtime,
+                    waits: false.into(),
+                });
+                *scopes = alive.iter().chain([&scope]).map(Arc::downgrade).collect();
+                scope
+            });
         drop(scopes);
         scope
     }
@@ -79,15 +88,20 @@ impl Rescues {
         mut release: BackgroundRelease<impl OnOutcome>,
     ) {
         let token = Arc::clone(&release.state);
-        let unreported =
-            release.is_unreported().then(|| (token.name(), token.config.claim.expiry.as_duration()));
+        let unreported = release
+            .is_unreported()
+            .then(|| (token.name(), token.config.claim.expiry.as_duration()));
         let Some(spare) = spare_runtime() else {
             unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
             return;
         };
         let number = self.state.lock().add(ended, unreported);
         exit::wait_for(Arc::<Self>::downgrade(&self));
-        let progress = RescueReport { rescues: self, number, is_decided: false };
+        let progress = RescueReport {
+            rescues: self,
+            number,
+            is_decided: false,
+        };
         let running = token.engine.tasks.count_task();
         let rescue = async move {
             ended.inspect(|ended| residents::evict(*ended));
@@ -95,24 +109,38 @@ impl Rescues {
             release.send(Some(progress)).await;
             release.follow_up().await;
         };
-        spare.spawn(running.during(async { _ = tokio::time::timeout(RESCUE_TIMEOUT, rescue).await }));
+        spare.spawn(
+            running.during(async { _ = tokio::time::timeout(RESCUE_TIMEOUT, rescue).await }),
+        );
     }
 
-    /// Blocks until the rescued releases have finished, until the nodes are silent, or until their burst has
-    /// lasted for `at_most`. If the nodes are silent, reports the releases that no majority has answered.
+    /// Blocks until the rescued releases have finished, until the nodes are silent, or until their
+    /// burst has lasted for `at_most`. If the nodes are silent, reports the releases that no
+    /// majority has answered.
     fn wait(&self, at_most: Duration) {
         let mut state = self.state.lock();
         let time_left = |state: &State, at_most| {
-            state.time_left(at_most).filter(|_| !self.is_given_up.load(Ordering::Relaxed))
+            state
+                .time_left(at_most)
+                .filter(|_| !self.is_given_up.load(Ordering::Relaxed))
         };
         while let Some(left) = time_left(&state, at_most) {
-            state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self
+                .changed
+                .wait_timeout(state, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
-        state.burst.iter_mut().for_each(|burst| burst.active = Instant::now());
+        state
+            .burst
+            .iter_mut()
+            .for_each(|burst| burst.active = Instant::now());
         if time_left(&state, MAX_WAIT).is_none() {
             let unconfirmed = std::mem::take(&mut state.unconfirmed);
             drop(state);
-            unconfirmed.into_values().for_each(|(name, expiry)| events::unsent(&name, expiry));
+            unconfirmed
+                .into_values()
+                .for_each(|(name, expiry)| events::unsent(&name, expiry));
         }
     }
 }
@@ -125,18 +153,31 @@ impl Unfinished for Rescues {
 
 impl State {
     /// Counts a new rescue, and returns its number.
-    fn add(&mut self, runtime: Option<runtime::Id>, unreported: Option<(LockName, Duration)>) -> u64 {
+    fn add(
+        &mut self,
+        runtime: Option<runtime::Id>,
+        unreported: Option<(LockName, Duration)>,
+    ) -> u64 {
         let now = Instant::now();
         self.burst = Some(match self.burst {
             Some(burst) if burst.runtime == runtime && now < burst.active + SILENCE_TIMEOUT => {
-                Burst { active: now, ..burst }
+                Burst {
+                    active: now,
+                    ..burst
+                }
             }
-            _ => Burst { runtime, began: now, confirmed: now, active: now },
+            _ => Burst {
+                runtime,
+                began: now,
+                confirmed: now,
+                active: now,
+            },
         });
         self.last_number += 1;
         self.undecided += 1;
         self.unfinished += 1;
-        self.unconfirmed.extend(unreported.map(|lock| (self.last_number, lock)));
+        self.unconfirmed
+            .extend(unreported.map(|lock| (self.last_number, lock)));
         self.last_number
     }
 
@@ -174,7 +215,8 @@ impl Drop for RescueScope {
     }
 }
 
-/// Reports the progress of a rescued release to the blocked thread. Drop it when all nodes have replied.
+/// Reports the progress of a rescued release to the blocked thread. Drop it when all nodes have
+/// replied.
 pub(super) struct RescueReport {
     rescues: Arc<Rescues>,
     number: u64,
@@ -188,7 +230,10 @@ impl RescueReport {
         state.undecided -= usize::from(!std::mem::replace(&mut self.is_decided, true));
         if has_answered {
             state.unconfirmed.remove(&self.number);
-            state.burst.iter_mut().for_each(|burst| burst.confirmed = Instant::now());
+            state
+                .burst
+                .iter_mut()
+                .for_each(|burst| burst.confirmed = Instant::now());
         }
         if state.undecided == 0 {
             self.rescues.changed.notify_all();
@@ -207,8 +252,8 @@ impl Drop for RescueReport {
     }
 }
 
-/// How long a wait for silent nodes lasts: enough for a new connection and a request within a continent. The
-/// end of a runtime never waits longer.
+/// How long a wait for silent nodes lasts: enough for a new connection and a request within a
+/// continent. The end of a runtime never waits longer.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The limit for the wait at the exit, even if the nodes keep replying.

@@ -1,9 +1,9 @@
-//! The state of one token, from its first request to its last release. An attempt, the guard that it becomes
-//! and their background tasks share one [`TokenState`].
+//! The state of one token, from its first request to its last release. An attempt, the guard that
+//! it becomes and their background tasks share one [`TokenState`].
 //!
-//! Each request is registered with the protocol's [`Leases`] before it is sent, and each reply is recorded
-//! there. `Leases` then says whether the client holds the lock. The other files of the engine add the methods
-//! of their flows.
+//! Each request is registered with the protocol's [`Leases`] before it is sent, and each reply is
+//! recorded there. `Leases` then says whether the client holds the lock. The other files of the
+//! engine add the methods of their flows.
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ pub(crate) struct TokenState {
 
 /// The mutable part of a [`TokenState`].
 ///
-/// Its mutex is last in the [lock order](super#lock-order). Wakers, errors and `waiters` must be dropped
-/// after unlocking, because their destructors may lock it again.
+/// Its mutex is last in the [lock order](super#lock-order). Wakers, errors and `waiters` must be
+/// dropped after unlocking, because their destructors may lock it again.
 pub(super) struct Inner {
     pub(super) leases: Leases,
     /// The fence, if the caller asked for one and the nodes agree on it.
@@ -44,17 +44,18 @@ pub(super) struct Inner {
     /// A waiter proposes the later of this and its ticket as the fence.
     pub(super) proposed_fence: Ticket,
     pub(super) renewal: RenewalState,
-    /// When a `run` future was dropped before its work had ended, unless later work has ended since.
+    /// When a `run` future was dropped before its work had ended, unless later work has ended
+    /// since.
     pub(super) cut_off: Option<Instant>,
-    /// After the guard's end: until when a release must find the leases. `None` if the guard was lost, or if
-    /// an earlier release may have removed them.
+    /// After the guard's end: until when a release must find the leases. `None` if the guard was
+    /// lost, or if an earlier release may have removed them.
     pub(super) expected_until: Option<Instant>,
     /// The guard's key in the renewer's map, while it is scheduled there.
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
     pub(super) loss_wakers: LossWakers,
-    /// Set while nodes may push grants for this token. It keeps their listeners alive, also without a
-    /// `Redsync`.
+    /// Set while nodes may push grants for this token. It keeps their listeners alive, also without
+    /// a `Redsync`.
     pub(super) waiters: Option<Arc<Waiters>>,
     /// Set once the token has left a queue. Boxed, because most tokens never enter one.
     pub(super) queue_visit: Option<Box<QueueVisit>>,
@@ -75,7 +76,12 @@ impl TokenState {
             waiters: None,
             queue_visit: None,
         });
-        Arc::new(Self { drawn: engine.clock.now(), engine, config, inner })
+        Arc::new(Self {
+            drawn: engine.clock.now(),
+            engine,
+            config,
+            inner,
+        })
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -84,17 +90,20 @@ impl TokenState {
 
     /// Registers an acquire request, which goes to all nodes.
     ///
-    /// SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The guard that
-    /// undoes the attempt on drop must exist already.
+    /// SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The
+    /// guard that undoes the attempt on drop must exist already.
     pub(crate) fn register_acquire(&self) -> RequestNumber {
         let sent = self.engine.clock.now();
         self.lock().leases.acquire(self.config.term(), sent)
     }
 
-    /// Records that another process acquired the token, so any node may have the lease. `pending_expiry` is
-    /// what [`pending_expiry`](Self::pending_expiry) returned in that process.
+    /// Records that another process acquired the token, so any node may have the lease.
+    /// `pending_expiry` is what [`pending_expiry`](Self::pending_expiry) returned in that process.
     pub(crate) fn presume(&self, pending_expiry: Option<Expiry>) {
-        let (pending, now) = (pending_expiry.map(Expiry::as_duration), self.engine.clock.now());
+        let (pending, now) = (
+            pending_expiry.map(Expiry::as_duration),
+            self.engine.clock.now(),
+        );
         self.lock().leases.presume(pending, self.config.term(), now);
     }
 
@@ -111,12 +120,18 @@ impl TokenState {
         }
     }
 
-    /// If too few nodes are connected, waits for new connections, at most until the guard's validity ends.
+    /// If too few nodes are connected, waits for new connections, at most until the guard's
+    /// validity ends.
     pub(crate) async fn reconnect(&self) {
         let name = Some(&self.config.claim.name);
         if !self.engine.is_connected(name) && self.engine.begin_call().is_ok() {
             // Boxed, to keep the future small.
-            Box::pin(until(&*self.engine.clock, self.valid_until(), self.engine.connect(name))).await;
+            Box::pin(until(
+                &*self.engine.clock,
+                self.valid_until(),
+                self.engine.connect(name),
+            ))
+            .await;
         }
     }
 
@@ -131,13 +146,15 @@ impl TokenState {
         self.lock().leases.standing(now)
     }
 
-    /// Returns how long the client holds the lock unless it extends its leases; zero if it does not hold the
-    /// lock.
+    /// Returns how long the client holds the lock unless it extends its leases; zero if it does not
+    /// hold the lock.
     pub(crate) fn remaining(&self) -> Duration {
         let now = self.engine.clock.now();
         let leases = &mut self.lock().leases;
         match leases.standing(now) {
-            Standing::Held => leases.valid_until().map_or(Duration::ZERO, |end| end.saturating_since(now)),
+            Standing::Held => leases
+                .valid_until()
+                .map_or(Duration::ZERO, |end| end.saturating_since(now)),
             Standing::Lost | Standing::Released => Duration::ZERO,
         }
     }
@@ -152,8 +169,8 @@ impl TokenState {
         self.lock().leases.is_released()
     }
 
-    /// Stops managing the token without releasing it. Another process may take it over; otherwise its leases
-    /// expire.
+    /// Stops managing the token without releasing it. Another process may take it over; otherwise
+    /// its leases expire.
     pub(crate) fn hand_on(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         self.lock().leases.hand_on(now);
@@ -161,8 +178,8 @@ impl TokenState {
         self.stop_renewing();
     }
 
-    /// The shortest expiry that an unanswered request may still set on a node. A process that takes the token
-    /// over must not trust its leases for longer.
+    /// The shortest expiry that an unanswered request may still set on a node. A process that takes
+    /// the token over must not trust its leases for longer.
     pub(crate) fn pending_expiry(&self) -> Option<Expiry> {
         let shortest = self.lock().leases.shortest_pending()?;
         Expiry::new(shortest.max(Duration::from_millis(1))).ok()
@@ -182,9 +199,9 @@ impl TokenState {
         fence.inspect(|fence| _ = self.lock().fence.get_or_insert(*fence));
     }
 
-    /// Records that node `index` granted request `number`. `fence` is the node's counter, and `uptime` was
-    /// read after the grant. Fails if the vote is withheld because the node may have lost leases in a
-    /// restart.
+    /// Records that node `index` granted request `number`. `fence` is the node's counter, and
+    /// `uptime` was read after the grant. Fails if the vote is withheld because the node may have
+    /// lost leases in a restart.
     pub(crate) fn granted(
         &self,
         index: usize,
@@ -194,23 +211,35 @@ impl TokenState {
         now: Instant,
     ) -> Result<(), NodeError> {
         let uptime = self.judged(index, uptime);
-        let granted = self.lock().leases.granted(index, number, fence, uptime, now);
+        let granted = self
+            .lock()
+            .leases
+            .granted(index, number, fence, uptime, now);
         granted.map_err(|Withheld { wait }| {
             let node = &self.engine.nodes[index];
             events::withheld(&self.config.claim.name, node, wait);
-            NodeError::Withheld { node: node.to_string(), wait }
+            NodeError::Withheld {
+                node: node.to_string(),
+                wait,
+            }
         })
     }
 
-    /// The uptime that decides whether a grant of node `index` counts: `uptime` under the restart guard, and
-    /// otherwise what the call has witnessed.
+    /// The uptime that decides whether a grant of node `index` counts: `uptime` under the restart
+    /// guard, and otherwise what the call has witnessed.
     pub(super) fn judged(&self, index: usize, uptime: Uptime) -> Uptime {
         let witness = self.config.settings.witness.as_ref();
         witness.map_or(uptime, |witness| witness.uptime(&*self.engine.nodes[index]))
     }
 
     /// Records that node `index` refused request `number`, because `holder` has the lease.
-    pub(crate) fn refused(&self, index: usize, number: RequestNumber, holder: &Holder, now: Instant) {
+    pub(crate) fn refused(
+        &self,
+        index: usize,
+        number: RequestNumber,
+        holder: &Holder,
+        now: Instant,
+    ) {
         self.saw(index, holder);
         self.lock().leases.refused(index, number, now);
     }
@@ -236,8 +265,8 @@ impl TokenState {
         self.lock().leases.not_applied(index, number);
     }
 
-    /// Records that the reply of node `index` to request `number` is lost. The node may still apply the
-    /// request.
+    /// Records that the reply of node `index` to request `number` is lost. The node may still apply
+    /// the request.
     pub(crate) fn reply_lost(&self, index: usize, number: RequestNumber) {
         self.lock().leases.lost(index, number);
     }
@@ -247,8 +276,8 @@ impl TokenState {
         self.lock().leases.is_granted_on(index)
     }
 
-    /// Removes the token from this process's queue. A grant that is pushed later is released, unless the
-    /// token was handed on.
+    /// Removes the token from this process's queue. A grant that is pushed later is released,
+    /// unless the token was handed on.
     pub(super) fn expect_no_grants(&self) {
         let (waiters, is_handed_on) = {
             let mut inner = self.lock();
@@ -270,6 +299,8 @@ impl TokenState {
 
 impl fmt::Debug for TokenState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenState").field("claim", &self.config.claim).finish_non_exhaustive()
+        f.debug_struct("TokenState")
+            .field("claim", &self.config.claim)
+            .finish_non_exhaustive()
     }
 }

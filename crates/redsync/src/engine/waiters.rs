@@ -1,6 +1,6 @@
-//! Routes the nodes' pushes to the waiters of this process. [`Waiters`] maps each lock name to its [`Queue`],
-//! and registers one listener with each node. A pushed grant that no waiter wants is released at once, so
-//! that the lock goes on to the next waiter.
+//! Routes the nodes' pushes to the waiters of this process. [`Waiters`] maps each lock name to its
+//! [`Queue`], and registers one listener with each node. A pushed grant that no waiter wants is
+//! released at once, so that the lock goes on to the next waiter.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -29,7 +29,8 @@ pub(crate) struct Waiters {
     listeners: OnceLock<Vec<Arc<GrantListener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Mutex<VecDeque<Token>>,
-    /// Wakes the callers that are in no queue: those that have left an overloaded one, and the loops of jobs.
+    /// Wakes the callers that are in no queue: those that have left an overloaded one, and the
+    /// loops of jobs.
     shutdown: Notify,
 }
 
@@ -45,23 +46,37 @@ impl Waiters {
         })
     }
 
-    /// True if a caller of this process waits for `name`, or did a moment ago. The next caller then skips the
-    /// try and enters the queue at once.
+    /// True if a caller of this process waits for `name`, or did a moment ago. The next caller then
+    /// skips the try and enters the queue at once.
     pub(crate) fn is_contended(&self, name: &LockName, now: impl FnOnce() -> Instant) -> bool {
         self.has_queues.load(Ordering::Relaxed)
-            && self.queue(name).is_some_and(|queue| queue.is_contended(now()))
+            && self
+                .queue(name)
+                .is_some_and(|queue| queue.is_contended(now()))
     }
 
     pub(crate) fn is_overloaded(&self, name: &LockName, now: Instant) -> bool {
-        self.queue(name).is_some_and(|queue| queue.load.is_overloaded(now))
+        self.queue(name)
+            .is_some_and(|queue| queue.load.is_overloaded(now))
     }
 
-    /// Adds the token of `state` to its lock's queue, with a ticket that the client drew at `drawn`.
-    pub(crate) fn join(self: &Arc<Self>, state: &Arc<TokenState>, ticket: Ticket, drawn: Instant) -> Waiter {
+    /// Adds the token of `state` to its lock's queue, with a ticket that the client drew at
+    /// `drawn`.
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        state: &Arc<TokenState>,
+        ticket: Ticket,
+        drawn: Instant,
+    ) -> Waiter {
         let engine = &self.engine;
         self.listeners.get_or_init(|| {
             let listeners: Vec<Arc<GrantListener>> = (0..engine.nodes.len())
-                .map(|index| Arc::new(GrantListener { index, waiters: Arc::downgrade(self) }))
+                .map(|index| {
+                    Arc::new(GrantListener {
+                        index,
+                        waiters: Arc::downgrade(self),
+                    })
+                })
                 .collect();
             for (node, listener) in engine.nodes.iter().zip(&listeners) {
                 let listener: Weak<dyn Listener> = Arc::<GrantListener>::downgrade(listener);
@@ -73,7 +88,9 @@ impl Waiters {
         state.expect_grants(Arc::clone(self));
         let mut queues = self.queues.lock();
         self.has_queues.store(true, Ordering::Relaxed);
-        let queue = queues.entry(name.clone()).or_insert_with(|| Arc::new(Queue::new(self, name)));
+        let queue = queues
+            .entry(name.clone())
+            .or_insert_with(|| Arc::new(Queue::new(self, name)));
         // The map stays locked, because `close` removes an empty queue from it.
         Waiter::join(queue, state, ticket, drawn)
     }
@@ -110,7 +127,12 @@ impl Waiters {
     }
 
     /// Records a sign of load on the lock `name`.
-    pub(crate) fn record_load(&self, name: &LockName, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
+    pub(crate) fn record_load(
+        &self,
+        name: &LockName,
+        now: Instant,
+        record: impl FnOnce(&mut LoadMonitor),
+    ) {
         if let Some(queue) = self.queue(name) {
             queue.record_load(now, record);
         }
@@ -154,21 +176,31 @@ struct GrantListener {
 
 impl Listener for GrantListener {
     fn granted(&self, grant: Grant) {
-        let Some(waiters) = self.waiters.upgrade() else { return };
+        let Some(waiters) = self.waiters.upgrade() else {
+            return;
+        };
         let engine = &waiters.engine;
-        if engine.identities.as_ref().is_some_and(|identities| !identities.votes(self.index)) {
-            // The node's identity is unknown or a duplicate, so the grant could count twice. The waiters send
-            // a request instead.
+        if engine
+            .identities
+            .as_ref()
+            .is_some_and(|identities| !identities.votes(self.index))
+        {
+            // The node's identity is unknown or a duplicate, so the grant could count twice. The
+            // waiters send a request instead.
             return self.interrupted();
         }
-        let is_wanted =
-            waiters.queue(&grant.name).is_some_and(|queue| queue.granted(engine, self.index, &grant));
+        let is_wanted = waiters
+            .queue(&grant.name)
+            .is_some_and(|queue| queue.granted(engine, self.index, &grant));
         if is_wanted || waiters.is_handed_on(&grant.token) {
             return;
         }
         // No caller wants it any more. The release hands it to the next waiter.
         let node: Arc<dyn Node> = Arc::clone(&engine.nodes[self.index]);
-        let (clock, deadline) = (Arc::clone(&engine.clock), engine.clock.now() + RELEASE_TIMEOUT);
+        let (clock, deadline) = (
+            Arc::clone(&engine.clock),
+            engine.clock.now() + RELEASE_TIMEOUT,
+        );
         engine.tasks.run(async move {
             let release = node.release(&grant.name, &grant.token, Succession::HandOver);
             until(&*clock, Some(deadline), release).await;
@@ -176,7 +208,9 @@ impl Listener for GrantListener {
     }
 
     fn freed(&self, name: LockName) {
-        let Some(waiters) = self.waiters.upgrade() else { return };
+        let Some(waiters) = self.waiters.upgrade() else {
+            return;
+        };
         let engine = &waiters.engine;
         if let Some(queue) = waiters.queue(&name) {
             queue.freed(self.index, engine.clock.now());
@@ -184,7 +218,9 @@ impl Listener for GrantListener {
     }
 
     fn interrupted(&self) {
-        let Some(waiters) = self.waiters.upgrade() else { return };
+        let Some(waiters) = self.waiters.upgrade() else {
+            return;
+        };
         let engine = &waiters.engine;
         let queues: Vec<Arc<Queue>> = waiters.queues.lock().values().cloned().collect();
         if queues.is_empty() {
@@ -192,7 +228,9 @@ impl Listener for GrantListener {
         }
         let now = engine.clock.now();
         let later = engine.node_clocks.draw(&engine.clock, now);
-        queues.iter().for_each(|queue| queue.interrupted(self.index, now, later));
+        queues
+            .iter()
+            .for_each(|queue| queue.interrupted(self.index, now, later));
     }
 }
 

@@ -41,7 +41,11 @@ fn names_tokens_labels_and_fences() {
         }
         if let Ok(token) = Token::from_text(&text) {
             assert_eq!(Token::from_text(token.as_str()), Ok(token.clone()));
-            assert!(token.owner().is_none_or(|owner| token.as_str().contains(owner)));
+            assert!(
+                token
+                    .owner()
+                    .is_none_or(|owner| token.as_str().contains(owner))
+            );
         }
         let holder = node::Holder::new(text.clone(), node::TimeLeft::Unknown).to_string();
         assert!(!holder.chars().any(char::is_control), "{holder:?}");
@@ -62,10 +66,12 @@ fn urls() {
     let mut expensive = 0_u32;
     fuzz("urls", include_str!("urls.txt"), |input| {
         let text = String::from_utf8_lossy(input);
-        // The process keeps the names of memory stores, and TLS loads the system's certificates each time. So
-        // only every thousandth of these URLs is opened.
+        // The process keeps the names of memory stores, and TLS loads the system's certificates
+        // each time. So only every thousandth of these URLs is opened.
         let lower = text.trim().to_ascii_lowercase();
-        let is_expensive = ["memory:", "rediss:", "valkeys:"].iter().any(|scheme| lower.starts_with(scheme));
+        let is_expensive = ["memory:", "rediss:", "valkeys:"]
+            .iter()
+            .any(|scheme| lower.starts_with(scheme));
         expensive += u32::from(is_expensive);
         if is_expensive && !expensive.is_multiple_of(1_000) {
             node::redacted(&text);
@@ -77,13 +83,19 @@ fn urls() {
         if text.contains('#') {
             return;
         }
-        let middle = (0..=text.len() / 2).rev().find(|&at| text.is_char_boundary(at)).unwrap();
+        let middle = (0..=text.len() / 2)
+            .rev()
+            .find(|&at| text.is_char_boundary(at))
+            .unwrap();
         let (before, after) = text.split_at(middle);
         for url in [
             format!("redis://ann:{before}{SECRET}{after}@db.example:7000/2"),
             format!("redis://:{SECRET}{text}@db.example"),
             // The text before the first colon is the scheme.
-            format!("{}://ann:{SECRET}{after}@db.example", before.replace(':', "")),
+            format!(
+                "{}://ann:{SECRET}{after}@db.example",
+                before.replace(':', "")
+            ),
             format!("redis+unix:///run/redis.sock?password={before}{SECRET}{after}"),
             format!("redis+unix:///run/redis.sock?password={SECRET}&user={text}"),
         ] {
@@ -98,7 +110,10 @@ fn shown(url: &str, clock: &Arc<dyn Clock>) -> String {
     let opened = match node::open(url, clock) {
         Ok(node) => format!("{node} {node:?}"),
         Err(error) => {
-            assert!(error.source().is_none(), "a source could contain the password, too");
+            assert!(
+                error.source().is_none(),
+                "a source could contain the password, too"
+            );
             format!("{error} {error:?}")
         }
     };

@@ -22,7 +22,9 @@ use crate::node::{Acquired, Uptime};
 use crate::protocol::course::{Course, Setback, Setbacks, Step};
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::overload::Departure;
-use crate::protocol::{Instant, LockName, Outlook, Race, RequestTimeout, RetryDelay, Ticket, Verdict};
+use crate::protocol::{
+    Instant, LockName, Outlook, Race, RequestTimeout, RetryDelay, Ticket, Verdict,
+};
 use crate::settings::{AttemptConfig, Settings};
 use crate::wait::{TryLimit, WaitLimit, WaitMode};
 
@@ -46,7 +48,9 @@ pub(crate) async fn try_once(
         };
         if split_vote.outlook(&error) != Outlook::Split || !split_vote.pause().await {
             // If the limit cut this attempt short, the previous error is more informative.
-            return Err(split_error.filter(|_| engine.time_until(end).is_zero()).unwrap_or(error));
+            return Err(split_error
+                .filter(|_| engine.time_until(end).is_zero())
+                .unwrap_or(error));
         }
         split_error = Some(error);
     }
@@ -54,8 +58,8 @@ pub(crate) async fn try_once(
 
 /// Makes one attempt. `ticket` gives the proposed fence.
 ///
-/// Connects first if necessary. If the request finds its connections dead, it is repeated once with a new
-/// token. Cancel safe: a background task releases what the nodes granted.
+/// Connects first if necessary. If the request finds its connections dead, it is repeated once with
+/// a new token. Cancel safe: a background task releases what the nodes granted.
 pub(crate) async fn attempt(
     engine: &Arc<Engine>,
     settings: &Arc<Settings>,
@@ -77,7 +81,8 @@ pub(crate) async fn attempt(
     }
 }
 
-/// Waits until this client's background releases of the lock are sent. Otherwise the lock would appear taken.
+/// Waits until this client's background releases of the lock are sent. Otherwise the lock would
+/// appear taken.
 pub(crate) async fn wait_for_releases(engine: &Engine, settings: &Settings, end: Option<Instant>) {
     if let Some(sent) = engine.pending_releases.sent(&settings.name) {
         let limit = engine.clock.now() + settings.timeout().min(engine.time_until(end) / 2);
@@ -124,12 +129,16 @@ impl Attempt {
     }
 
     pub(crate) fn step(&mut self) -> Step {
-        let verdict = if let Some(Ok(())) = self.result { Verdict::Reached } else { Verdict::OutOfReach };
+        let verdict = if let Some(Ok(())) = self.result {
+            Verdict::Reached
+        } else {
+            Verdict::OutOfReach
+        };
         self.guard.state.step(&mut self.course, verdict)
     }
 
-    /// Takes `step` and those that follow, and returns the guard or undoes the attempt. `step` must not be
-    /// one of waiting in the queue.
+    /// Takes `step` and those that follow, and returns the guard or undoes the attempt. `step` must
+    /// not be one of waiting in the queue.
     pub(crate) async fn finish(mut self, mut step: Step) -> Result<Guard, Failed> {
         if let Step::Raise(_) = step {
             // Boxed, because the counters rarely differ.
@@ -159,8 +168,15 @@ impl Attempt {
         self.result = Some(Ok(()));
         loop {
             let (step, left) = (self.step(), self.time_left());
-            let Step::Raise(number) = step else { return step };
-            self.result = Some(self.guard.state.raise_counters(&mut self.course, number, left).await);
+            let Step::Raise(number) = step else {
+                return step;
+            };
+            self.result = Some(
+                self.guard
+                    .state
+                    .raise_counters(&mut self.course, number, left)
+                    .await,
+            );
         }
     }
 
@@ -171,11 +187,19 @@ impl Attempt {
         error
     }
 
-    /// True if the request has missed the quorum because connections were dead, and new ones are open now.
-    /// The caller may then drop this attempt, and try again with a new token.
+    /// True if the request has missed the quorum because connections were dead, and new ones are
+    /// open now. The caller may then drop this attempt, and try again with a new token.
     pub(crate) async fn has_reconnected(&self) -> bool {
-        let (Some(Err(error)), state) = (&self.result, self.state()) else { return false };
-        Box::pin(state.engine.has_reconnected(&state.config.settings, self.limit, state.drawn, error)).await
+        let (Some(Err(error)), state) = (&self.result, self.state()) else {
+            return false;
+        };
+        Box::pin(state.engine.has_reconnected(
+            &state.config.settings,
+            self.limit,
+            state.drawn,
+            error,
+        ))
+        .await
     }
 
     pub(crate) const fn state(&self) -> &Arc<TokenState> {
@@ -202,13 +226,18 @@ async fn request_leases(state: &Arc<TokenState>, at_most: Duration) -> Result<()
             let acquired = node.acquire(&state.config.claim).await?;
             let needs_uptime =
                 matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
-            Ok((acquired, uptime_if(needs_uptime, &*node, &state.config.claim.name).await?))
+            Ok((
+                acquired,
+                uptime_if(needs_uptime, &*node, &state.config.claim.name).await?,
+            ))
         }
     });
     let shared = Arc::clone(state);
     let on_reply = move |index, returned| record_reply(&shared, index, number, returned);
     let mut in_flight = InFlight { state, votes: None };
-    let votes = in_flight.votes.insert(answers.quorum_call(Operation::Lock, on_reply));
+    let votes = in_flight
+        .votes
+        .insert(answers.quorum_call(Operation::Lock, on_reply));
     votes.decide(config.options().fail_fast).await;
     votes.result(&config.claim.name)
 }
@@ -226,16 +255,20 @@ fn record_reply(
         Acquired::Granted(fence) => state.granted(index, number, fence, uptime, now),
         Acquired::Taken(holder) => {
             state.refused(index, number, &holder, now);
-            Err(NodeError::Taken { node: state.engine.nodes[index].to_string(), holder })
+            Err(NodeError::Taken {
+                node: state.engine.nodes[index].to_string(),
+                holder,
+            })
         }
     }
 }
 
-/// A node's reply, with its uptime. The uptime is read only after a grant, and only with the restart guard.
+/// A node's reply, with its uptime. The uptime is read only after a grant, and only with the
+/// restart guard.
 type Vote = (Acquired, Uptime);
 
-/// Hands the outstanding replies to a background task when it is dropped, so late grants are recorded even if
-/// the caller cancels.
+/// Hands the outstanding replies to a background task when it is dropped, so late grants are
+/// recorded even if the caller cancels.
 struct InFlight<'a, H: OnReply<Vote>> {
     state: &'a Arc<TokenState>,
     votes: Option<QuorumCall<Vote, H>>,
@@ -266,18 +299,31 @@ impl<'a> SplitVote<'a> {
     pub(crate) fn begin(engine: &'a Engine, settings: &Settings, end: Option<Instant>) -> Self {
         let began = engine.clock.now();
         let unix_millis = engine.clock.wall_micros() / 1000;
-        Self { engine, is_reader: settings.is_shared, began, unix_millis, end, race: None }
+        Self {
+            engine,
+            is_reader: settings.is_shared,
+            began,
+            unix_millis,
+            end,
+            race: None,
+        }
     }
 
     pub(crate) fn race(&mut self) -> &mut Race {
         self.race.get_or_insert_with(|| {
-            Race::new(self.unix_millis, self.is_reader, self.engine.clock.now().saturating_since(self.began))
+            Race::new(
+                self.unix_millis,
+                self.is_reader,
+                self.engine.clock.now().saturating_since(self.began),
+            )
         })
     }
 
     /// Judges from the `error` of an attempt whether the lock is held or the votes are split.
     pub(crate) fn outlook(&mut self, error: &Error) -> Outlook {
-        let Error::Taken { nodes, .. } = error else { return Outlook::Closed };
+        let Error::Taken { nodes, .. } = error else {
+            return Outlook::Closed;
+        };
         let refusals = nodes.iter().map(|node| match node {
             NodeError::Taken { holder, .. } => Some(holder.token()),
             _ => None,
@@ -286,22 +332,32 @@ impl<'a> SplitVote<'a> {
         self.race().outlook(quorum, &refusals.collect::<Vec<_>>())
     }
 
-    /// Backs off, so that rival callers can release their leases. False if the try must end instead.
+    /// Backs off, so that rival callers can release their leases. False if the try must end
+    /// instead.
     pub(crate) async fn pause(&mut self) -> bool {
         let left = self.engine.time_until(self.end);
-        let Some(pause) = self.race().pause(rand::random()).filter(|pause| *pause < left) else {
+        let Some(pause) = self
+            .race()
+            .pause(rand::random())
+            .filter(|pause| *pause < left)
+        else {
             return false;
         };
         match pause.is_zero() {
             true => tokio::task::yield_now().await,
-            false => self.engine.clock.sleep_until(self.engine.clock.now() + pause).await,
+            false => {
+                self.engine
+                    .clock
+                    .sleep_until(self.engine.clock.now() + pause)
+                    .await
+            }
         }
         true
     }
 }
 
-/// Waits for the lock, in the queue or by polling as `settings` say. A caller whose try has just failed
-/// passes the `ticket` that it drew for it.
+/// Waits for the lock, in the queue or by polling as `settings` say. A caller whose try has just
+/// failed passes the `ticket` that it drew for it.
 pub(crate) async fn wait_and_lock(
     waiters: &Arc<Waiters>,
     settings: &Arc<Settings>,
@@ -312,8 +368,12 @@ pub(crate) async fn wait_and_lock(
     let end = settings.options.wait.end(acquiring.began);
     let tries = &mut acquiring.tries;
     let locked = match &settings.wait_mode {
-        WaitMode::InQueue => wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await,
-        WaitMode::Polling(delay) => Box::pin(poll(engine, settings, delay, acquiring.began, tries)).await,
+        WaitMode::InQueue => {
+            wait_in_queue(waiters, settings, ticket, acquiring.began, end, tries).await
+        }
+        WaitMode::Polling(delay) => {
+            Box::pin(poll(engine, settings, delay, acquiring.began, tries)).await
+        }
     };
     let locked = locked.map(|mut guard| {
         guard.requested_at = acquiring.began;
@@ -325,12 +385,12 @@ pub(crate) async fn wait_and_lock(
     }
 }
 
-/// Waits in the queue from `began` until `end`, if there is one. With a `ticket`, the caller enters the queue
-/// at once. Without one, it tries first, because most locks are free. After a setback it starts over with a
-/// new token and the same ticket.
+/// Waits in the queue from `began` until `end`, if there is one. With a `ticket`, the caller enters
+/// the queue at once. Without one, it tries first, because most locks are free. After a setback it
+/// starts over with a new token and the same ticket.
 ///
-/// Cancel safe: if the caller drops this future, the client leaves the queue and releases what the nodes may
-/// have granted.
+/// Cancel safe: if the caller drops this future, the client leaves the queue and releases what the
+/// nodes may have granted.
 pub(crate) async fn wait_in_queue(
     waiters: &Arc<Waiters>,
     settings: &Arc<Settings>,
@@ -380,7 +440,9 @@ pub(crate) async fn wait_in_queue(
             return Err(error);
         }
 
-        attempt = wait.begin_again(TryLimit::later(end), tries).inspect_err(|_| wait.record_failure())?;
+        attempt = wait
+            .begin_again(TryLimit::later(end), tries)
+            .inspect_err(|_| wait.record_failure())?;
         if !has_tried && !wait.is_contended() {
             attempt.request_leases().await;
         }
@@ -399,7 +461,8 @@ struct QueueWait<'a> {
     has_logged_restart: bool,
     /// True once the caller has been warned that the key is probably not a lock.
     has_warned: bool,
-    /// True from the first entry into the queue until the wait has a result. A drop is then a cancellation.
+    /// True from the first entry into the queue until the wait has a result. A drop is then a
+    /// cancellation.
     is_waiting: bool,
     /// Set when the caller leaves an overloaded queue.
     departure: Option<Departure>,
@@ -434,14 +497,22 @@ impl<'a> QueueWait<'a> {
     fn begin(&self, fence: Ticket, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
         *tries = tries.saturating_add(1);
         let engine = &self.waiters.engine;
-        Attempt::begin(engine, self.settings.config(engine.clock.wall_micros(), || fence)?, true, limit)
+        Attempt::begin(
+            engine,
+            self.settings.config(engine.clock.wall_micros(), || fence)?,
+            true,
+            limit,
+        )
     }
 
-    /// Begins a later attempt. It proposes the current time as the fence, because a node may have lost its
-    /// counter since the ticket was drawn.
+    /// Begins a later attempt. It proposes the current time as the fence, because a node may have
+    /// lost its counter since the ticket was drawn.
     fn begin_again(&self, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
         let engine = &self.waiters.engine;
-        let fence = engine.node_clocks.draw(&engine.clock, engine.begin_call()?).max(self.ticket);
+        let fence = engine
+            .node_clocks
+            .draw(&engine.clock, engine.begin_call()?)
+            .max(self.ticket);
         let attempt = self.begin(fence, limit, tries)?;
         if fence != self.ticket {
             attempt.state().propose(fence);
@@ -467,11 +538,12 @@ impl<'a> QueueWait<'a> {
     }
 
     fn is_contended(&self) -> bool {
-        self.waiters.is_contended(&self.settings.name, || self.waiters.engine.clock.now())
+        self.waiters
+            .is_contended(&self.settings.name, || self.waiters.engine.clock.now())
     }
 
-    /// Waits until the next attempt may begin, after one that has failed with `error`. Fails if there is no
-    /// next attempt.
+    /// Waits until the next attempt may begin, after one that has failed with `error`. Fails if
+    /// there is no next attempt.
     async fn pause_or_fail(
         &mut self,
         error: Error,
@@ -492,13 +564,20 @@ impl<'a> QueueWait<'a> {
 
         let engine = &self.waiters.engine;
         let now = engine.clock.now();
-        let Some(setback) = setback else { return Err(error) };
-        let Some(pause) = self.setbacks.pause_after(setback, tries, self.settings.expiry(), self.end, now)
+        let Some(setback) = setback else {
+            return Err(error);
+        };
+        let Some(pause) =
+            self.setbacks
+                .pause_after(setback, tries, self.settings.expiry(), self.end, now)
         else {
             return Err(error);
         };
         if !pause.is_zero() {
-            engine.clock.sleep_until(now + pause.min(engine.time_until(self.end))).await;
+            engine
+                .clock
+                .sleep_until(now + pause.min(engine.time_until(self.end)))
+                .await;
         }
         Ok(())
     }
@@ -509,7 +588,10 @@ impl<'a> QueueWait<'a> {
         let has_timed_out = self.end.is_some_and(|end| end <= now);
         if self.is_waiting && has_timed_out {
             let waited = now.saturating_since(self.began);
-            self.waiters.record_load(&self.settings.name, now, |monitor| monitor.record_timeout(waited, now));
+            self.waiters
+                .record_load(&self.settings.name, now, |monitor| {
+                    monitor.record_timeout(waited, now)
+                });
         }
         self.is_waiting = false;
     }
@@ -529,16 +611,22 @@ impl<'a> QueueWait<'a> {
 
     /// Enters the queue, and waits until the attempt's next step is no longer [`Step::Wait`].
     async fn wait_for_step(&mut self, attempt: &mut Attempt) -> Result<Step, Error> {
-        let (engine, refusal) = (&self.waiters.engine, attempt.result.take().and_then(Result::err));
+        let (engine, refusal) = (
+            &self.waiters.engine,
+            attempt.result.take().and_then(Result::err),
+        );
         // The fault needs a change of configuration, so waiting does not help.
         if let Some(error) = refusal.as_ref().filter(|error| error.remedy().is_some()) {
             return Err(error.clone());
         }
-        let (joined, waiter) =
-            (engine.clock.now(), self.waiters.join(attempt.state(), self.ticket, self.began));
+        let (joined, waiter) = (
+            engine.clock.now(),
+            self.waiters.join(attempt.state(), self.ticket, self.began),
+        );
         if let Some(refusal) = refusal {
             waiter.record_refusal(&refusal, self.began);
-            self.has_warned = self.has_warned || events::waits_behind_data(&self.settings.name, &refusal);
+            self.has_warned =
+                self.has_warned || events::waits_behind_data(&self.settings.name, &refusal);
             if let Some(wait) = refusal.wait_for_restarted()
                 && !std::mem::replace(&mut self.has_logged_restart, true)
             {
@@ -555,11 +643,12 @@ impl<'a> QueueWait<'a> {
                 if !matches!(step, Step::GiveUp(_)) {
                     waiter.acquired();
                 }
-                self.setbacks.has_waited(now.saturating_since(joined), self.settings.expiry());
+                self.setbacks
+                    .has_waited(now.saturating_since(joined), self.settings.expiry());
                 return Ok(step);
             }
-            // Detects a caller that holds the lock itself. Done only once and after a second, because it
-            // scans all guards.
+            // Detects a caller that holds the lock itself. Done only once and after a second,
+            // because it scans all guards.
             if now.saturating_since(joined) >= Duration::from_secs(1)
                 && std::mem::take(&mut may_wait_for_itself)
             {
@@ -613,13 +702,16 @@ impl Drop for QueueWait<'_> {
             let now = self.waiters.engine.clock.now();
             let waited = now.saturating_since(self.began);
             self.waiters
-                .record_load(&self.settings.name, now, |monitor| monitor.record_cancellation(waited, now));
+                .record_load(&self.settings.name, now, |monitor| {
+                    monitor.record_cancellation(waited, now)
+                });
         }
     }
 }
 
-/// Polls for the lock, as Go's redsync does: until a try succeeds, or until the time or the tries that
-/// `settings` allow are used up. Sleeps for `delay` between two tries, and counts each in `tries`.
+/// Polls for the lock, as Go's redsync does: until a try succeeds, or until the time or the tries
+/// that `settings` allow are used up. Sleeps for `delay` between two tries, and counts each in
+/// `tries`.
 ///
 /// Cancel safe: if the caller drops this future, a background task releases what the nodes granted.
 pub(crate) async fn poll(
@@ -639,14 +731,21 @@ pub(crate) async fn poll(
         counted_tries = counted_tries.saturating_add(1);
         *tries = tries.saturating_add(1);
         let begun = engine.clock.now();
-        let limit = if *tries == 1 { settings.options.wait.first_try(began) } else { TryLimit::later(end) };
+        let limit = if *tries == 1 {
+            settings.options.wait.first_try(began)
+        } else {
+            TryLimit::later(end)
+        };
         let error = match try_once(engine, settings, limit).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
         let now = engine.clock.now();
         let is_over = end.is_some_and(|end| now >= end);
-        let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Runtime | ErrorKind::ShutDown);
+        let is_final = matches!(
+            error.kind(),
+            ErrorKind::Invalid | ErrorKind::Runtime | ErrorKind::ShutDown
+        );
         if is_final || error.remedy().is_some() {
             // No further try can end differently.
             return Err(error);
@@ -663,9 +762,14 @@ pub(crate) async fn poll(
             restart_waits = restart_waits.saturating_add(1);
             unreachable_since = None;
             last_error = Some(error);
-        } else if matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::ValidityExhausted) {
+        } else if matches!(
+            error.kind(),
+            ErrorKind::NoQuorum | ErrorKind::ValidityExhausted
+        ) {
             let since = *unreachable_since.get_or_insert(begun);
-            if settings.limit == WaitLimit::Unbounded && now.saturating_since(since) > settings.expiry() {
+            if settings.limit == WaitLimit::Unbounded
+                && now.saturating_since(since) > settings.expiry()
+            {
                 return Err(error);
             }
             // If the deadline cut this try short, the previous error is more informative.
@@ -686,7 +790,8 @@ pub(crate) async fn poll(
         if is_last && let Some(error) = last_error {
             return Err(error);
         }
-        let pause_end = now + wait.unwrap_or_default() + delay.after(counted_tries.max(1), rand::random());
+        let pause_end =
+            now + wait.unwrap_or_default() + delay.after(counted_tries.max(1), rand::random());
         match end {
             // A try that starts after the end cannot be answered in time.
             Some(end) if pause_end >= end => {
@@ -702,21 +807,39 @@ pub(crate) async fn poll(
 
 /// Corrects the error of a wait that ended at its limit.
 ///
-/// The limit may have cut the last request's time-out below a node's usual round trip. Such a node does not
-/// count as failed if it is connected and has replied before. Without these time-outs, "no quorum" may turn
-/// into "taken".
+/// The limit may have cut the last request's time-out below a node's usual round trip. Such a node
+/// does not count as failed if it is connected and has replied before. Without these time-outs, "no
+/// quorum" may turn into "taken".
 pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
-    let Error::NoQuorum { name: Some(name), operation, total, nodes, .. } = error else { return error };
+    let Error::NoQuorum {
+        name: Some(name),
+        operation,
+        total,
+        nodes,
+        ..
+    } = error
+    else {
+        return error;
+    };
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
-        NodeError::Timeout { after, .. } if *after < timeout => engine.index_of(error).is_some_and(|index| {
-            let (pace, is_connected) =
-                (&engine.paces[index], engine.nodes[index].connecting(Some(&name)).is_none());
-            is_connected && pace.has_replied() && *after < pace.patience().max(RequestTimeout::LEAST)
-        }),
+        NodeError::Timeout { after, .. } if *after < timeout => {
+            engine.index_of(error).is_some_and(|index| {
+                let (pace, is_connected) = (
+                    &engine.paces[index],
+                    engine.nodes[index].connecting(Some(&name)).is_none(),
+                );
+                is_connected
+                    && pace.has_replied()
+                    && *after < pace.patience().max(RequestTimeout::LEAST)
+            })
+        }
         _ => false,
     };
-    let nodes: Vec<NodeError> = nodes.into_iter().filter(|error| !is_cut_short(error)).collect();
+    let nodes: Vec<NodeError> = nodes
+        .into_iter()
+        .filter(|error| !is_cut_short(error))
+        .collect();
     let failed = nodes.iter().filter(|error| !error.is_answer()).count();
     match failed <= engine.quorum.tolerated() {
         true => Error::taken(name, operation, nodes),
@@ -724,8 +847,8 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
     }
 }
 
-/// Emits the event for one call to acquire a lock: acquired, not acquired, or cancelled if it is dropped
-/// before [`end`](Self::end).
+/// Emits the event for one call to acquire a lock: acquired, not acquired, or cancelled if it is
+/// dropped before [`end`](Self::end).
 pub(crate) struct Acquiring {
     engine: Arc<Engine>,
     name: LockName,
@@ -736,13 +859,24 @@ pub(crate) struct Acquiring {
 
 impl Acquiring {
     pub(crate) fn begin(engine: &Arc<Engine>, name: &LockName, began: Instant) -> Self {
-        Self { engine: Arc::clone(engine), name: name.clone(), began, tries: 0, is_over: false }
+        Self {
+            engine: Arc::clone(engine),
+            name: name.clone(),
+            began,
+            tries: 0,
+            is_over: false,
+        }
     }
 
     pub(crate) fn end(mut self, locked: Result<Guard, Error>) -> Result<Guard, Error> {
         self.is_over = true;
         match &locked {
-            Ok(guard) => events::acquired(&self.name, self.tries, || self.waited(), || guard.remaining()),
+            Ok(guard) => events::acquired(
+                &self.name,
+                self.tries,
+                || self.waited(),
+                || guard.remaining(),
+            ),
             Err(error) => events::not_acquired(&self.name, self.tries, self.waited(), error),
         }
         locked.map(Guard::announced)

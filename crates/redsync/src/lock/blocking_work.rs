@@ -1,15 +1,15 @@
 //! Blocking work under a lock, on a thread of tokio's pool.
 //!
-//! Such a thread cannot be stopped. So it owns the guard, and the lock stays held if the caller drops its
-//! future.
+//! Such a thread cannot be stopped. So it owns the guard, and the lock stays held if the caller
+//! drops its future.
 
 use std::panic::resume_unwind;
 
 use crate::error::{Error, Lost};
 use crate::runtime::tasks::start_thread;
 
-/// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic in `work`
-/// resumes in the caller.
+/// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic in
+/// `work` resumes in the caller.
 ///
 /// Cancel safe: `work` goes on, and `held` is dropped after it.
 pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
@@ -20,6 +20,8 @@ pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
     match thread.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => Ok(done?),
         Err(Ok(panic)) => resume_unwind(panic),
-        Err(Err(_)) => Err(Error::Runtime { reason: "the tokio runtime ended before the work began".into() }),
+        Err(Err(_)) => Err(Error::Runtime {
+            reason: "the tokio runtime ended before the work began".into(),
+        }),
     }
 }

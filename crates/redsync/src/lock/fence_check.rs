@@ -1,21 +1,22 @@
-//! The resource's side of fencing, for a resource within one process. Two atomic counters keep the largest
-//! fences seen.
+//! The resource's side of fencing, for a resource within one process. Two atomic counters keep the
+//! largest fences seen.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::protocol::Fence;
 
-/// The largest fence that a resource has seen. It refuses reads and writes with smaller fences, because they
-/// come from former holders.
+/// The largest fence that a resource has seen. It refuses reads and writes with smaller fences,
+/// because they come from former holders.
 ///
-/// The check is lock-free and may be used from any number of threads. It keeps nothing beyond the process; a
-/// resource that outlives it restores the [stored fence](FenceCheck::resumed_at).
+/// The check is lock-free and may be used from any number of threads. It keeps nothing beyond the
+/// process; a resource that outlives it restores the [stored fence](FenceCheck::resumed_at).
 ///
-/// The check and the write are not atomic. A write may be delayed after its check, and a later holder's write
-/// may overtake it. If that can happen, compare the fences in the write itself: under the resource's own
-/// lock, in the thread that owns it, or in the database statement. `docs/fencing.md` in the repository has
-/// recipes for SQL, Redis and HTTP. The example `paused_holder` shows a late write that is refused.
+/// The check and the write are not atomic. A write may be delayed after its check, and a later
+/// holder's write may overtake it. If that can happen, compare the fences in the write itself:
+/// under the resource's own lock, in the thread that owns it, or in the database statement.
+/// `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. The example
+/// `paused_holder` shows a late write that is refused.
 ///
 /// ```
 /// use redsync::{Fence, FenceCheck};
@@ -30,20 +31,26 @@ use crate::protocol::Fence;
 #[derive(Debug, Default)]
 pub struct FenceCheck {
     highest: AtomicU64,
-    /// The largest fence of a holder that may have written. Readers of an [`RwMutex`](crate::RwMutex) may
-    /// have larger ones.
+    /// The largest fence of a holder that may have written. Readers of an
+    /// [`RwMutex`](crate::RwMutex) may have larger ones.
     written: AtomicU64,
 }
 
 impl FenceCheck {
     /// Creates a check that has seen no fence.
     pub const fn new() -> Self {
-        Self { highest: AtomicU64::new(0), written: AtomicU64::new(0) }
+        Self {
+            highest: AtomicU64::new(0),
+            written: AtomicU64::new(0),
+        }
     }
 
     /// Creates a check that has seen `fence`.
     pub const fn resumed_at(fence: Fence) -> Self {
-        Self { highest: AtomicU64::new(fence.as_u64()), written: AtomicU64::new(fence.as_u64()) }
+        Self {
+            highest: AtomicU64::new(fence.as_u64()),
+            written: AtomicU64::new(fence.as_u64()),
+        }
     }
 
     /// Admits a holder with `fence` and stores the fence if it is the largest.
@@ -63,9 +70,9 @@ impl FenceCheck {
         }
     }
 
-    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fence if it is the
-    /// largest. Readers that hold the lock together may have different fences, so only a writer's fence can
-    /// make a reader stale.
+    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fence if it
+    /// is the largest. Readers that hold the lock together may have different fences, so only a
+    /// writer's fence can make a reader stale.
     ///
     /// # Errors
     ///
@@ -105,7 +112,11 @@ impl StaleFence {
 
 impl fmt::Display for StaleFence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "fence {} is stale: {} was seen before", self.fence, self.highest)
+        write!(
+            f,
+            "fence {} is stale: {} was seen before",
+            self.fence, self.highest
+        )
     }
 }
 
@@ -135,9 +146,16 @@ mod tests {
         let check = FenceCheck::new();
         assert!(check.admit(fence(5)).is_ok());
         assert!(check.admit_reader(fence(8)).is_ok() && check.admit_reader(fence(7)).is_ok());
-        assert_eq!(check.admit(fence(7)).unwrap_err().highest(), fence(8), "a reader has seen the present");
+        assert_eq!(
+            check.admit(fence(7)).unwrap_err().highest(),
+            fence(8),
+            "a reader has seen the present"
+        );
         assert!(check.admit(fence(9)).is_ok());
-        assert_eq!(check.admit_reader(fence(8)).unwrap_err().highest(), fence(9));
+        assert_eq!(
+            check.admit_reader(fence(8)).unwrap_err().highest(),
+            fence(9)
+        );
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! A held lock.
 //!
-//! A guard is a handle on the engine's `TokenState`, which does the renewal, extension and release. An
-//! attempt creates its guard before it holds the lock, so that a cancelled attempt also releases its leases
-//! on drop.
+//! A guard is a handle on the engine's `TokenState`, which does the renewal, extension and release.
+//! An attempt creates its guard before it holds the lock, so that a cancelled attempt also releases
+//! its leases on drop.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -28,31 +28,31 @@ use crate::lock::lost::{LostSignal, at_risk, unless_lost};
 use crate::lock::release_request::{ReleaseRequest, release_requested};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 
-/// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until it is
-/// dropped.
+/// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until
+/// it is dropped.
 ///
-/// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes on time,
-/// by the local clock, even if all servers hang. Loss is final: lock again to go on.
+/// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes
+/// on time, by the local clock, even if all servers hang. Loss is final: lock again to go on.
 ///
-/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped guard releases
-/// in the background, without blocking. [`into_lease`](Guard::into_lease) hands the lock to another process
-/// instead.
+/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped
+/// guard releases in the background, without blocking. [`into_lease`](Guard::into_lease) hands the
+/// lock to another process instead.
 ///
-/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A current-thread
-/// runtime that only runs inside short `block_on` calls renews nothing in between. Use a multi-thread runtime
-/// there, or `redsync::blocking`.
+/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A
+/// current-thread runtime that only runs inside short `block_on` calls renews nothing in between.
+/// Use a multi-thread runtime there, or `redsync::blocking`.
 ///
 /// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`.
-/// [`run`](Guard::run) the work under the guard, or check [`is_valid`](Guard::is_valid) before each critical
-/// step. For certainty, let the resource compare [fences](crate::Mutex::fenced).
+/// [`run`](Guard::run) the work under the guard, or check [`is_valid`](Guard::is_valid) before each
+/// critical step. For certainty, let the resource compare [fences](crate::Mutex::fenced).
 ///
 /// `Guard` is the guard of a lock without fences. `Guard<Fence>` also has [`fence`](Guard::fence).
 #[must_use = "a guard that is dropped releases its lock"]
 pub struct Guard<F = ()> {
     pub(crate) state: Arc<TokenState>,
     on_drop: OnDrop,
-    /// When the caller's `lock` call began. This can be earlier than the token, because a waiter draws a new
-    /// one for each attempt.
+    /// When the caller's `lock` call began. This can be earlier than the token, because a waiter
+    /// draws a new one for each attempt.
     pub(crate) requested_at: Instant,
     fence: F,
 }
@@ -60,11 +60,13 @@ pub struct Guard<F = ()> {
 /// What the drop of a guard does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnDrop {
-    /// It releases the leases without an event, because the caller does not have the lock yet, or any more.
+    /// It releases the leases without an event, because the caller does not have the lock yet, or
+    /// any more.
     Undo,
     /// It ends the caller's lock.
     End,
-    /// The same, and no work can run by then: the guard is being unlocked, or the work's own thread has it.
+    /// The same, and no work can run by then: the guard is being unlocked, or the work's own thread
+    /// has it.
     EndAfterWork,
     /// The lock has ended already, or belongs to someone else now.
     Nothing,
@@ -81,11 +83,17 @@ impl OnDrop {
 impl Guard {
     pub(crate) fn new(state: Arc<TokenState>) -> Self {
         let requested_at = state.drawn;
-        Self { state, on_drop: OnDrop::Undo, requested_at, fence: () }
+        Self {
+            state,
+            on_drop: OnDrop::Undo,
+            requested_at,
+            fence: (),
+        }
     }
 
-    /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if that is
-    /// longer. Healthy nodes reply in that time; the release on the others continues in the background.
+    /// Releases the leases of a failed attempt. Waits for `at_most`, or for [`RELEASE_GRACE`] if
+    /// that is longer. Healthy nodes reply in that time; the release on the others continues in the
+    /// background.
     pub(crate) async fn undo_within(mut self, at_most: Duration) {
         let clock = &*self.state.engine.clock;
         let end = (at_most != Duration::MAX).then(|| clock.now() + at_most.max(RELEASE_GRACE));
@@ -110,7 +118,12 @@ impl<F> Guard<F> {
     pub(crate) fn with_fence<G>(mut self, fence: G) -> Guard<G> {
         // Dropping `self` here must not release.
         let on_drop = std::mem::replace(&mut self.on_drop, OnDrop::Nothing);
-        Guard { state: Arc::clone(&self.state), on_drop, requested_at: self.requested_at, fence }
+        Guard {
+            state: Arc::clone(&self.state),
+            on_drop,
+            requested_at: self.requested_at,
+            fence,
+        }
     }
 
     /// Call this when the guard goes to the caller. Its release is then logged as an event.
@@ -124,9 +137,9 @@ impl<F> Guard<F> {
 impl<F> Guard<F> {
     /// Runs `work` while the guard is exclusive, and drops it when the guard is lost.
     ///
-    /// The guard checks the clock before each poll of `work`. After the process or the machine was suspended
-    /// for too long, `work` is therefore not polled again. It cannot be interrupted between two of its own
-    /// await points.
+    /// The guard checks the clock before each poll of `work`. After the process or the machine was
+    /// suspended for too long, `work` is therefore not polled again. It cannot be interrupted
+    /// between two of its own await points.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -145,8 +158,8 @@ impl<F> Guard<F> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock ends as after
-    /// [work that was cut off](crate::Mutex::run).
+    /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock
+    /// ends as after [work that was cut off](crate::Mutex::run).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
@@ -183,27 +196,30 @@ impl<F> Guard<F> {
         Ok(output)
     }
 
-    /// Call this before a blocking thread gets the guard. If the caller that acquired it locks again, it is
-    /// then not reported as waiting for itself.
+    /// Call this before a blocking thread gets the guard. If the caller that acquired it locks
+    /// again, it is then not reported as waiting for itself.
     pub(crate) fn move_to_thread(&mut self) -> ThreadAtWork {
         self.on_drop.work_has_ended();
         self.state.belongs_to(Caller::NONE);
         ThreadAtWork::under(self.state())
     }
 
-    /// Releases the lock. An error means that the lock had already ended, or that too few nodes confirmed the
-    /// release. Go's redsync: `Mutex.Unlock`.
+    /// Releases the lock. An error means that the lock had already ended, or that too few nodes
+    /// confirmed the release. Go's redsync: `Mutex.Unlock`.
     ///
-    /// Completes as soon as a majority of nodes has released. A background task retries on the others until
-    /// their leases expire. A program that is about to exit can wait for that with
+    /// Completes as soon as a majority of nodes has released. A background task retries on the
+    /// others until their leases expire. A program that is about to exit can wait for that with
     /// [`Redsync::drain`](crate::Redsync::drain).
     ///
     /// # Errors
     ///
-    /// * [`Error::Lost`] if the guard was lost before. The background releases what is left of the leases.
+    /// * [`Error::Lost`] if the guard was lost before. The background releases what is left of the
+    ///   leases.
     /// * [`Error::AlreadyExpired`] if the lease was gone on a majority of nodes.
-    /// * [`Error::Taken`] if it was gone, and another client has the lock on a node. That lease stays.
-    /// * [`Error::NoQuorum`] if too many nodes fail. The lock ends when they return, or when it expires.
+    /// * [`Error::Taken`] if it was gone, and another client has the lock on a node. That lease
+    ///   stays.
+    /// * [`Error::NoQuorum`] if too many nodes fail. The lock ends when they return, or when it
+    ///   expires.
     ///
     /// In each case the caller has nothing left to do.
     ///
@@ -243,7 +259,8 @@ impl<F> Guard<F> {
         result
     }
 
-    /// Makes the nodes keep the lock closed for the rest of `hold_at_least`, and waits for their replies.
+    /// Makes the nodes keep the lock closed for the rest of `hold_at_least`, and waits for their
+    /// replies.
     async fn hold_to_minimum(mut self, hold: MinimumHold) -> Result<(), Error> {
         self.on_drop = OnDrop::Nothing;
         let (sender, outcome) = oneshot::channel();
@@ -254,18 +271,21 @@ impl<F> Guard<F> {
             let _ = sender.send(closed);
         });
         outcome.await.unwrap_or_else(|_| {
-            Err(Error::Runtime { reason: "the tokio runtime that releases the lock has ended".into() })
+            Err(Error::Runtime {
+                reason: "the tokio runtime that releases the lock has ended".into(),
+            })
         })
     }
 }
 
 /// # Fencing
 impl Guard<Fence> {
-    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the nodes keep
-    /// their counters. `docs/safety.md` in the repository says what holds if they do not.
+    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the
+    /// nodes keep their counters. `docs/safety.md` in the repository says what holds if they do
+    /// not.
     ///
-    /// Send it to the resource with each request. The resource rejects a fence that is smaller than one it
-    /// has seen. Extending and renewing keep the fence.
+    /// Send it to the resource with each request. The resource rejects a fence that is smaller than
+    /// one it has seen. Extending and renewing keep the fence.
     pub const fn fence(&self) -> Fence {
         self.fence
     }
@@ -273,10 +293,11 @@ impl Guard<Fence> {
 
 /// # Watching for a loss
 impl<F> Guard<F> {
-    /// A future that completes when the guard is no longer exclusive: when it is lost, released or handed on.
+    /// A future that completes when the guard is no longer exclusive: when it is lost, released or
+    /// handed on.
     ///
-    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be cloned and
-    /// awaited in any task.
+    /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be
+    /// cloned and awaited in any task.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -294,14 +315,15 @@ impl<F> Guard<F> {
         LostSignal::new(Arc::clone(&self.state))
     }
 
-    /// A future that completes when the guard is at risk: less than half of the expiry is left, and the last
-    /// renewal has failed. That leaves time to stop cleanly, to save state or to finish a step.
+    /// A future that completes when the guard is at risk: less than half of the expiry is left, and
+    /// the last renewal has failed. That leaves time to stop cleanly, to save state or to finish a
+    /// step.
     ///
     /// It also completes if that much is left and no renewal will follow, because of
-    /// [`renew(false)`](crate::Mutex::renew) or [`max_hold`](crate::Mutex::max_hold), and at the latest when
-    /// the guard ends. If a later renewal succeeds, a new call of `at_risk` waits again. **Do not** use it in
-    /// place of [`lost`](Guard::lost): a lock is lost without a warning if a majority of nodes refuses its
-    /// renewal, or if the machine was suspended.
+    /// [`renew(false)`](crate::Mutex::renew) or [`max_hold`](crate::Mutex::max_hold), and at the
+    /// latest when the guard ends. If a later renewal succeeds, a new call of `at_risk` waits
+    /// again. **Do not** use it in place of [`lost`](Guard::lost): a lock is lost without a warning
+    /// if a majority of nodes refuses its renewal, or if the machine was suspended.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -332,8 +354,8 @@ impl<F> Guard<F> {
         at_risk(Arc::clone(&self.state))
     }
 
-    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once false, it
-    /// stays false. Go's redsync: `Mutex.Valid`.
+    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once
+    /// false, it stays false. Go's redsync: `Mutex.Valid`.
     pub fn is_valid(&self) -> bool {
         self.state.is_valid()
     }
@@ -357,7 +379,8 @@ impl<F> Guard<F> {
         &self.state.config.claim.name
     }
 
-    /// The token of this acquisition: the value of the key on each node. Go's redsync: `Mutex.Value`.
+    /// The token of this acquisition: the value of the key on each node. Go's redsync:
+    /// `Mutex.Value`.
     pub fn token(&self) -> &Token {
         &self.state.config.claim.token
     }
@@ -367,9 +390,9 @@ impl<F> Guard<F> {
 impl<F> Guard<F> {
     /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
     ///
-    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before a long
-    /// step, or if the lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry is that of the
-    /// [`Mutex`](crate::Mutex).
+    /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before
+    /// a long step, or if the lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry
+    /// is that of the [`Mutex`](crate::Mutex).
     ///
     /// While the servers are unreachable or loading their data, as during a restart, the call
     /// waits for them: for half of the [remaining](Guard::remaining) time, and for 5 s at most. It
@@ -383,18 +406,21 @@ impl<F> Guard<F> {
     /// * [`Error::Taken`] if other clients have the lock on too many nodes.
     /// * [`Error::NoQuorum`] if too many nodes fail.
     ///
-    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and `extend` may be
-    /// tried again.
+    /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and
+    /// `extend` may be tried again.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The guard is then valid until the old deadline or the new one, whichever
-    /// is earlier.
+    /// May be dropped at any point. The guard is then valid until the old deadline or the new one,
+    /// whichever is earlier.
     pub async fn extend(&self) -> Result<(), Error> {
-        self.state.reconnect_and_extend(self.state.config.timing.expiry).await
+        self.state
+            .reconnect_and_extend(self.state.config.timing.expiry)
+            .await
     }
 
-    /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use `expiry`.
+    /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use
+    /// `expiry`.
     ///
     /// Clients that wait for the lock know only their own expiry. Their [restart
     /// guard](crate::Mutex::restart_guard) does not cover a longer lease on a node that restarts.
@@ -414,11 +440,11 @@ impl<F> Guard<F> {
 /// # Handing the lock over
 impl<F> Guard<F> {
     /// A future that completes when another client requests the release of this lock, with
-    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder decides how to
-    /// react.
+    /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder
+    /// decides how to react.
     ///
-    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has ended, so
-    /// await [`lost`](Guard::lost) as well.
+    /// While it is awaited, it polls all nodes once a second. It never completes once the guard has
+    /// ended, so await [`lost`](Guard::lost) as well.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -443,12 +469,17 @@ impl<F> Guard<F> {
     /// [hands it on](Guard::into_lease).
     pub fn lease(&self) -> Lease {
         let state = &self.state;
-        Lease::new(&state.config.claim, state.expiry(), state.pending_expiry(), state.fence())
-            .with_lock_delay(state.config.options().lock_delay.unwrap_or_default())
+        Lease::new(
+            &state.config.claim,
+            state.expiry(),
+            state.pending_expiry(),
+            state.fence(),
+        )
+        .with_lock_delay(state.config.options().lock_delay.unwrap_or_default())
     }
 
-    /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt, extend or
-    /// release the lock by this lease. Otherwise the lock expires.
+    /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt,
+    /// extend or release the lock by this lease. Otherwise the lock expires.
     pub fn into_lease(mut self) -> Lease {
         self.on_drop = OnDrop::Nothing;
         self.state.hand_on();
@@ -491,8 +522,8 @@ impl<F> fmt::Debug for Guard<F> {
     }
 }
 
-/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut off. Work
-/// that panics has ended.
+/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut
+/// off. Work that panics has ended.
 pub(crate) fn noting_cut_off<'a, F, W: Future>(
     guards: &'a [Guard<F>],
     mut running: Pin<&'a mut W>,
@@ -501,7 +532,9 @@ pub(crate) fn noting_cut_off<'a, F, W: Future>(
 
     impl<F> Drop for Pending<'_, F> {
         fn drop(&mut self) {
-            self.0.iter().for_each(|guard| guard.state.set_cut_off(true));
+            self.0
+                .iter()
+                .for_each(|guard| guard.state.set_cut_off(true));
         }
     }
 
@@ -512,7 +545,9 @@ pub(crate) fn noting_cut_off<'a, F, W: Future>(
         let polled = running.as_mut().poll(context);
         match polled {
             Poll::Pending => *cut_off = guards,
-            Poll::Ready(_) => guards.iter().for_each(|guard| guard.state.set_cut_off(false)),
+            Poll::Ready(_) => guards
+                .iter()
+                .for_each(|guard| guard.state.set_cut_off(false)),
         }
         polled
     })

@@ -30,14 +30,14 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A lease has no end time, because clocks of different machines cannot be compared. Adopting asks the nodes
-/// whether the lock is still held. Only one process should use a lease at a time. Keep it secret from those
-/// who must not release the lock.
+/// A lease has no end time, because clocks of different machines cannot be compared. Adopting asks
+/// the nodes whether the lock is still held. Only one process should use a lease at a time. Keep it
+/// secret from those who must not release the lock.
 ///
-/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without blanks or shell characters, such
-/// as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It has the expiry in milliseconds (and the lock delay, as
-/// in `8000+5000`), the name, the token, and the fence if there is one. The feature `serde` uses the same
-/// line.
+/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without blanks or shell
+/// characters, such as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It has the expiry in
+/// milliseconds (and the lock delay, as in `8000+5000`), the name, the token, and the fence if
+/// there is one. The feature `serde` uses the same line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     name: LockName,
@@ -45,8 +45,9 @@ pub struct Lease {
     expiry: Expiry,
     /// How much longer the nodes keep the lease if the holder loses the lock.
     lock_delay: Duration,
-    /// The expiry in a request that was unanswered when the guard ended. A node may still apply that request
-    /// after those of the adopting process. So that process must not trust its lease for longer than this.
+    /// The expiry in a request that was unanswered when the guard ended. A node may still apply
+    /// that request after those of the adopting process. So that process must not trust its lease
+    /// for longer than this.
     pending_expiry: Option<Expiry>,
     fence: Option<Fence>,
 }
@@ -72,8 +73,8 @@ impl Lease {
         }
     }
 
-    /// The lease of a lock that another library acquired. The token is the value of the key. Go's redsync:
-    /// `WithValue`.
+    /// The lease of a lock that another library acquired. The token is the value of the key. Go's
+    /// redsync: `WithValue`.
     ///
     /// # Errors
     ///
@@ -83,14 +84,28 @@ impl Lease {
         token: impl AsRef<str>,
         expiry: Duration,
     ) -> Result<Self, InvalidOption> {
-        let (name, token, expiry) = (LockName::new(name)?, Token::from_text(token)?, Expiry::new(expiry)?);
-        Ok(Self { name, token, expiry, lock_delay: Duration::ZERO, pending_expiry: None, fence: None })
+        let (name, token, expiry) = (
+            LockName::new(name)?,
+            Token::from_text(token)?,
+            Expiry::new(expiry)?,
+        );
+        Ok(Self {
+            name,
+            token,
+            expiry,
+            lock_delay: Duration::ZERO,
+            pending_expiry: None,
+            fence: None,
+        })
     }
 
     /// The same lease with a fence.
     #[must_use]
     pub fn with_fence(self, fence: Fence) -> Self {
-        Self { fence: Some(fence), ..self }
+        Self {
+            fence: Some(fence),
+            ..self
+        }
     }
 
     pub(crate) fn with_lock_delay(self, lock_delay: Duration) -> Self {
@@ -116,7 +131,8 @@ impl Lease {
         self.pending_expiry
     }
 
-    /// The lock's [`lock_delay`](crate::Mutex::lock_delay). A process that adopts the lease keeps the delay.
+    /// The lock's [`lock_delay`](crate::Mutex::lock_delay). A process that adopts the lease keeps
+    /// the delay.
     pub const fn lock_delay(&self) -> Duration {
         self.lock_delay
     }
@@ -160,16 +176,22 @@ impl FromStr for Lease {
     type Err = InvalidLease;
 
     fn from_str(text: &str) -> Result<Self, InvalidLease> {
-        let refuse = |reason: &str| InvalidLease { reason: reason.to_owned() };
+        let refuse = |reason: &str| InvalidLease {
+            reason: reason.to_owned(),
+        };
         let Some(parts) = text.trim().strip_prefix(Self::PREFIX) else {
             return Err(refuse(
                 "it does not begin with \"redsync:\", as the line that `redsync lock` prints does",
             ));
         };
         let mut parts = parts.split(':');
-        let (Some(millis), Some(name), Some(token), fence, None) =
-            (parts.next(), parts.next(), parts.next(), parts.next(), parts.next())
-        else {
+        let (Some(millis), Some(name), Some(token), fence, None) = (
+            parts.next(),
+            parts.next(),
+            parts.next(),
+            parts.next(),
+            parts.next(),
+        ) else {
             return Err(refuse(
                 "it does not have three parts or four after \"redsync:\"; was the line cut off?",
             ));
@@ -183,36 +205,60 @@ impl FromStr for Lease {
             None => (millis, None),
         };
         let number = |text: &str| {
-            let millis = text.parse().map_err(|_| refuse("its expiry is not a number of milliseconds"))?;
+            let millis = text
+                .parse()
+                .map_err(|_| refuse("its expiry is not a number of milliseconds"))?;
             Ok(Duration::from_millis(millis))
         };
-        let decode = |part: &str| decoded(part).ok_or_else(|| refuse("its percent-encoding is broken"));
-        let invalid = |invalid: InvalidOption| InvalidLease { reason: invalid.to_string() };
-        let lease = Self::from_parts(decode(name)?, decode(token)?, number(millis)?).map_err(invalid)?;
-        let pending_expiry =
-            pending_expiry.map(|text| Expiry::new(number(text)?).map_err(invalid)).transpose()?;
+        let decode =
+            |part: &str| decoded(part).ok_or_else(|| refuse("its percent-encoding is broken"));
+        let invalid = |invalid: InvalidOption| InvalidLease {
+            reason: invalid.to_string(),
+        };
+        let lease =
+            Self::from_parts(decode(name)?, decode(token)?, number(millis)?).map_err(invalid)?;
+        let pending_expiry = pending_expiry
+            .map(|text| Expiry::new(number(text)?).map_err(invalid))
+            .transpose()?;
         let lock_delay = lock_delay.map_or(Ok(Duration::ZERO), number)?;
-        // The message does not quote the text: if a colon in the name was not encoded, this part is the
-        // secret token.
+        // The message does not quote the text: if a colon in the name was not encoded, this part is
+        // the secret token.
         let no_fence = |_| refuse("its last part, the fence, is not a number from 1 to 2^53 - 1");
         let fence = fence.map(str::parse).transpose().map_err(no_fence)?;
-        Ok(Self { lock_delay, pending_expiry, fence, ..lease })
+        Ok(Self {
+            lock_delay,
+            pending_expiry,
+            fence,
+            ..lease
+        })
     }
 }
 
 /// Percent-encodes everything but letters, digits and `-._~@`. RFC 3986 §2.1.
 fn encoded(text: &str) -> impl fmt::Display {
-    const ESCAPED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'@');
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b'@');
     utf8_percent_encode(text, ESCAPED)
 }
 
-/// `None` if a `%` lacks its two digits, which the crate would accept, or if the result is not UTF-8.
+/// `None` if a `%` lacks its two digits, which the crate would accept, or if the result is not
+/// UTF-8.
 fn decoded(text: &str) -> Option<String> {
-    let has_digits =
-        |rest: &str| rest.as_bytes().get(..2).is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit));
+    let has_digits = |rest: &str| {
+        rest.as_bytes()
+            .get(..2)
+            .is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit))
+    };
     let is_valid = text.split('%').skip(1).all(has_digits);
-    percent_decode_str(text).decode_utf8().ok().filter(|_| is_valid).map(Into::into)
+    percent_decode_str(text)
+        .decode_utf8()
+        .ok()
+        .filter(|_| is_valid)
+        .map(Into::into)
 }
 
 #[cfg(feature = "serde")]
@@ -238,8 +284,12 @@ mod tests {
 
     #[test]
     fn a_lease_is_one_line_that_a_shell_leaves_alone() {
-        let lease = Lease::from_parts("orders 42:$(rm)", "5f1c@web-2:311", Duration::from_secs(8)).unwrap();
-        assert_eq!(lease.to_string(), "redsync:8000:orders%2042%3A%24%28rm%29:5f1c@web-2%3A311");
+        let lease =
+            Lease::from_parts("orders 42:$(rm)", "5f1c@web-2:311", Duration::from_secs(8)).unwrap();
+        assert_eq!(
+            lease.to_string(),
+            "redsync:8000:orders%2042%3A%24%28rm%29:5f1c@web-2%3A311"
+        );
     }
 
     #[test]

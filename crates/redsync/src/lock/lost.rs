@@ -1,7 +1,7 @@
 //! Waiting for the loss of a guard, and for the warning before it.
 //!
-//! `Leases::standing` in `redsync-proto` decides whether a lock is lost. A signal checks it whenever the
-//! engine wakes the task, and whenever the signal's own timer fires.
+//! `Leases::standing` in `redsync-proto` decides whether a lock is lost. A signal checks it
+//! whenever the engine wakes the task, and whenever the signal's own timer fires.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -18,12 +18,12 @@ use crate::sync::Mutex;
 
 /// Completes when its guard is no longer exclusive. [`Guard::lost`](crate::Guard::lost) returns it.
 ///
-/// It completes when the guard is lost. The local clock decides that, so a server that hangs does not delay
-/// it. It also completes when the guard is released or handed on, because work under the guard must stop then
-/// too; see [`Lost::was_released`].
+/// It completes when the guard is lost. The local clock decides that, so a server that hangs does
+/// not delay it. It also completes when the guard is released or handed on, because work under the
+/// guard must stop then too; see [`Lost::was_released`].
 ///
-/// It can be cloned, sent to other tasks, and awaited in any runtime. It does not keep the lock: dropping the
-/// guard releases the lock.
+/// It can be cloned, sent to other tasks, and awaited in any runtime. It does not keep the lock:
+/// dropping the guard releases the lock.
 ///
 /// # Cancel safety
 ///
@@ -32,22 +32,29 @@ use crate::sync::Mutex;
 pub struct LostSignal {
     state: Arc<TokenState>,
     key: Option<u64>,
-    /// The signal's own timer and its deadline. It keeps the signal on time even if the renewer's runtime has
-    /// stalled. The mutex only makes the signal `Sync`.
+    /// The signal's own timer and its deadline. It keeps the signal on time even if the renewer's
+    /// runtime has stalled. The mutex only makes the signal `Sync`.
     sleeping: Mutex<Option<(Instant, Sleep)>>,
 }
 
 impl LostSignal {
     pub(crate) const fn new(state: Arc<TokenState>) -> Self {
-        Self { state, key: None, sleeping: Mutex::new(None) }
+        Self {
+            state,
+            key: None,
+            sleeping: Mutex::new(None),
+        }
     }
 
     /// True if the guard is exclusive now. No request is sent.
     pub fn is_valid(&self) -> bool {
-        self.state.may_work_until(self.state.engine.clock.now()).is_some()
+        self.state
+            .may_work_until(self.state.engine.clock.now())
+            .is_some()
     }
 
-    /// As [`is_valid`](LostSignal::is_valid), for use with `?` before a step that must not happen twice.
+    /// As [`is_valid`](LostSignal::is_valid), for use with `?` before a step that must not happen
+    /// twice.
     ///
     /// # Errors
     ///
@@ -77,15 +84,17 @@ impl Future for LostSignal {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Lost> {
         let signal = self.get_mut();
-        // Registers the waker before it checks the guard, so that it does not miss a loss in between.
+        // Registers the waker before it checks the guard, so that it does not miss a loss in
+        // between.
         signal.key = Some(signal.state.listen(signal.key, context.waker()));
         let (engine, sleeping) = (&signal.state.engine, signal.sleeping.get_mut());
         engine.ensure_renewing();
         while let Some(check_at) = signal.state.may_work_until(engine.clock.now()) {
-            // Replaces the timer only if the deadline has moved earlier. A timer that fires too early just
-            // causes another check.
+            // Replaces the timer only if the deadline has moved earlier. A timer that fires too
+            // early just causes another check.
             sleeping.take_if(|(until, _)| *until > check_at);
-            let (_, sleep) = sleeping.get_or_insert_with(|| (check_at, engine.clock.sleep_until(check_at)));
+            let (_, sleep) =
+                sleeping.get_or_insert_with(|| (check_at, engine.clock.sleep_until(check_at)));
             ready!(sleep.as_mut().poll(context));
             *sleeping = None;
         }
@@ -110,14 +119,16 @@ impl Drop for LostSignal {
 
 impl fmt::Debug for LostSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LostSignal").field("is_valid", &self.is_valid()).finish_non_exhaustive()
+        f.debug_struct("LostSignal")
+            .field("is_valid", &self.is_valid())
+            .finish_non_exhaustive()
     }
 }
 
 /// Runs `work` until `lost` completes. `check` is the synchronous test for the same loss.
 ///
-/// SAFETY RULE (protocol §8): check the clock before each poll of the work. A result that arrives after the
-/// loss is discarded.
+/// SAFETY RULE (protocol §8): check the clock before each poll of the work. A result that arrives
+/// after the loss is discarded.
 pub(crate) fn unless_lost<L: Future<Output = Lost> + Unpin, W: Future>(
     mut lost: L,
     check: impl Fn(&L) -> Result<(), Lost>,
@@ -125,7 +136,10 @@ pub(crate) fn unless_lost<L: Future<Output = Lost> + Unpin, W: Future>(
 ) -> impl Future<Output = Result<W::Output, Lost>> {
     poll_fn(move |context| match Pin::new(&mut lost).poll(context) {
         Poll::Ready(lost) => Poll::Ready(Err(lost)),
-        Poll::Pending => work.as_mut().poll(context).map(|output| check(&lost).map(|()| output)),
+        Poll::Pending => work
+            .as_mut()
+            .poll(context)
+            .map(|output| check(&lost).map(|()| output)),
     })
 }
 
@@ -135,15 +149,17 @@ pub(crate) async fn at_risk(state: Arc<TokenState>) {
     let mut lost = LostSignal::new(Arc::clone(&state));
     let mut timer: Option<(Instant, Sleep)> = None;
     poll_fn(move |context| {
-        // Registers the waker before it reads the renewal state, so that it does not miss a renewal that
-        // fails in between.
+        // Registers the waker before it reads the renewal state, so that it does not miss a renewal
+        // that fails in between.
         if Pin::new(&mut lost).poll(context).is_ready() {
             return Poll::Ready(());
         }
         loop {
-            // No timer is needed while renewals succeed: the engine wakes this task through `lost` when one
-            // fails.
-            let Some(from) = state.at_risk_from() else { return Poll::Pending };
+            // No timer is needed while renewals succeed: the engine wakes this task through `lost`
+            // when one fails.
+            let Some(from) = state.at_risk_from() else {
+                return Poll::Pending;
+            };
             if from <= clock.now() {
                 return Poll::Ready(());
             }

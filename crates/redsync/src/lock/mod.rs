@@ -1,7 +1,7 @@
 //! A single lock: `Mutex`, `Guard` and the types around them.
 //!
-//! `mutex` validates the options, and `acquire` gets the lock. `guard` is the caller's handle until the
-//! release. The engine does all background work.
+//! `mutex` validates the options, and `acquire` gets the lock. `guard` is the caller's handle until
+//! the release. The engine does all background work.
 
 pub(crate) mod acquire;
 pub(crate) mod blocking_work;

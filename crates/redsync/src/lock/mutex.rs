@@ -1,7 +1,7 @@
 //! A lock by name, and the ways to acquire it.
 //!
-//! Each method validates the options into `Settings`, and then calls `acquire.rs` or the engine. A `Mutex`
-//! keeps no state between calls.
+//! Each method validates the options into `Settings`, and then calls `acquire.rs` or the engine. A
+//! `Mutex` keeps no state between calls.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -25,19 +25,19 @@ use crate::wait::{TryLimit, Wait};
 
 /// A lock by name, with its options: what [`Redsync::mutex`] returns.
 ///
-/// A `Mutex` holds nothing. Each acquisition returns its own [`Guard`], so tasks can share a `Mutex`. It is
-/// cheap to clone. Go's redsync: `Mutex` before it is locked.
+/// A `Mutex` holds nothing. Each acquisition returns its own [`Guard`], so tasks can share a
+/// `Mutex`. It is cheap to clone. Go's redsync: `Mutex` before it is locked.
 ///
-/// The options have the same names as those of [`LockOptions`]. A wrong option or name is an error when the
-/// lock is first used.
+/// The options have the same names as those of [`LockOptions`]. A wrong option or name is an error
+/// when the lock is first used.
 ///
-/// `Mutex` gives plain guards. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`, whose guards have a
-/// [`fence`](Guard::fence).
+/// `Mutex` gives plain guards. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`, whose guards
+/// have a [`fence`](Guard::fence).
 #[derive(Clone, Debug)]
 pub struct Mutex<F = ()> {
     pub(crate) redsync: Redsync,
-    /// Validated when the mutex is made. An invalid name is stored with its error, which the first use
-    /// returns. That way `redsync.mutex("lock:orders:42").lock().await?` needs only one `?`.
+    /// Validated when the mutex is made. An invalid name is stored with its error, which the first
+    /// use returns. That way `redsync.mutex("lock:orders:42").lock().await?` needs only one `?`.
     name: Result<LockName, (String, InvalidOption)>,
     pub(crate) options: LockOptions,
     /// True for a reader.
@@ -47,11 +47,11 @@ pub struct Mutex<F = ()> {
 
 /// # Locks
 impl Redsync {
-    /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`] reserves. Go's
-    /// redsync: `NewMutex`.
+    /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`]
+    /// reserves. Go's redsync: `NewMutex`.
     ///
-    /// **The name is the Redis key.** Choose one that your data does not use, such as `lock:orders:42` for
-    /// the data at `orders:42`.
+    /// **The name is the Redis key.** Choose one that your data does not use, such as
+    /// `lock:orders:42` for the data at `orders:42`.
     ///
     /// This sends no request. A wrong name is an error when the mutex is first used.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
@@ -66,23 +66,27 @@ impl Redsync {
     }
 
     pub(crate) fn mutex_of(&self, lease: &Lease) -> Mutex {
-        Mutex { is_shared: lease.token().is_shared(), ..self.mutex(lease.name()).expiry(lease.expiry()) }
+        Mutex {
+            is_shared: lease.token().is_shared(),
+            ..self.mutex(lease.name()).expiry(lease.expiry())
+        }
     }
 }
 
 /// # Running work under the lock
 impl Mutex {
-    /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and releases it.
+    /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and
+    /// releases it.
     ///
-    /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle of `spawn`
-    /// or `spawn_blocking`: that work has begun before the lock is acquired.
+    /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle
+    /// of `spawn` or `spawn_blocking`: that work has begun before the lock is acquired.
     ///
-    /// Returns the work's result even if the release fails, because the work is done. The lock then expires,
-    /// and the event `work is done, but its release failed` has the error.
+    /// Returns the work's result even if the release fails, because the work is done. The lock then
+    /// expires, and the event `work is done, but its release failed` has the error.
     ///
-    /// The result is also returned if the release finds the lease gone, because a node lost it or an operator
-    /// forced it. Another client may then have worked at the same time, and the event `lock lost` reports it.
-    /// To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
+    /// The result is also returned if the release finds the lease gone, because a node lost it or
+    /// an operator forced it. Another client may then have worked at the same time, and the event
+    /// `lock lost` reports it. To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -97,21 +101,21 @@ impl Mutex {
     /// # Errors
     ///
     /// * Those of [`lock`](Mutex::lock). The work has not begun.
-    /// * [`Error::Lost`] if the lock is lost before the work completes. Any part of the work may be done, or
-    ///   all of it.
+    /// * [`Error::Lost`] if the lock is lost before the work completes. Any part of the work may be
+    ///   done, or all of it.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, and releases the lock 20 ms later. Threads that the work has
-    /// started, and requests that it has sent, go on. To give them longer, set a
-    /// [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the lock stays until the process exits
-    /// or the lock expires. `docs/in-a-service.md` in the repository has all cases.
+    /// Dropping the future drops `work`, and releases the lock 20 ms later. Threads that the work
+    /// has started, and requests that it has sent, go on. To give them longer, set a
+    /// [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the lock stays until the
+    /// process exits or the lock expires. `docs/in-a-service.md` in the repository has all cases.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
     }
 
-    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and `work` does
-    /// not begin.
+    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and
+    /// `work` does not begin.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -127,23 +131,25 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
-    /// completes.
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
     /// As [`run`](Mutex::run).
     pub async fn try_run<W: Future>(&self, work: W) -> Result<Option<W::Output>, Error> {
-        let Some(guard) = self.try_lock().await? else { return Ok(None) };
+        let Some(guard) = self.try_lock().await? else {
+            return Ok(None);
+        };
         guard.run_and_release(work).await.map(Some)
     }
 
-    /// As [`run`](Mutex::run), for work that blocks. Acquires the lock, and then calls `work` on a thread of
-    /// tokio's [blocking pool](tokio::task::spawn_blocking). The lock is held and renewed until `work`
-    /// returns.
+    /// As [`run`](Mutex::run), for work that blocks. Acquires the lock, and then calls `work` on a
+    /// thread of tokio's [blocking pool](tokio::task::spawn_blocking). The lock is held and renewed
+    /// until `work` returns.
     ///
-    /// A thread cannot be interrupted. So `work` gets a [`LostSignal`], to [`check`](LostSignal::check)
-    /// before each critical step.
+    /// A thread cannot be interrupted. So `work` gets a [`LostSignal`], to
+    /// [`check`](LostSignal::check) before each critical step.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -164,8 +170,8 @@ impl Mutex {
     /// # Errors
     ///
     /// * Those of [`lock`](Mutex::lock). The work has not begun.
-    /// * [`Error::Lost`] if the lock is lost before the work returns. The call still waits for the work, and
-    ///   drops its result.
+    /// * [`Error::Lost`] if the lock is lost before the work returns. The call still waits for the
+    ///   work, and drops its result.
     ///
     /// # Panics
     ///
@@ -173,8 +179,8 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// Dropped while it waits for the lock, it never calls `work`. Dropped later, it does not stop `work`,
-    /// and the lock is released when `work` returns.
+    /// Dropped while it waits for the lock, it never calls `work`. Dropped later, it does not stop
+    /// `work`, and the lock is released when `work` returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> T + Send + 'static,
@@ -185,15 +191,16 @@ impl Mutex {
 
 /// # Getting a guard
 impl<F: MaybeFence> Mutex<F> {
-    /// Acquires the lock. If it is taken, waits in the queue for as long as it takes; [`wait`](Mutex::wait)
-    /// sets a limit or another way to wait. Go's redsync: `Mutex.Lock`.
+    /// Acquires the lock. If it is taken, waits in the queue for as long as it takes;
+    /// [`wait`](Mutex::wait) sets a limit or another way to wait. Go's redsync: `Mutex.Lock`.
     ///
-    /// The lock is not re-entrant: a task that holds it and calls this waits for itself. After some seconds,
-    /// the event `lock is held by its own waiter` reports that. It is not an error, because another future of
-    /// the task may release the lock.
+    /// The lock is not re-entrant: a task that holds it and calls this waits for itself. After some
+    /// seconds, the event `lock is held by its own waiter` reports that. It is not an error,
+    /// because another future of the task may release the lock.
     ///
-    /// All nodes order their queues by the callers' time of arrival, corrected by the nodes' clocks. Callers
-    /// on different machines that arrive within milliseconds of each other may be served in either order.
+    /// All nodes order their queues by the callers' time of arrival, corrected by the nodes'
+    /// clocks. Callers on different machines that arrive within milliseconds of each other may be
+    /// served in either order.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -209,24 +216,24 @@ impl<F: MaybeFence> Mutex<F> {
     /// # Errors
     ///
     /// * [`Error::Taken`] if the wait has reached its limit and other clients have the lock.
-    /// * [`Error::NoQuorum`] if no majority of nodes answers before the limit or, without a limit, for longer
-    ///   than the expiry. It is returned at once if waiting cannot help, as with a wrong password; see
-    ///   [`Error::remedy`].
-    /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease has expired when its grant
-    ///   arrives.
+    /// * [`Error::NoQuorum`] if no majority of nodes answers before the limit or, without a limit,
+    ///   for longer than the expiry. It is returned at once if waiting cannot help, as with a wrong
+    ///   password; see [`Error::remedy`].
+    /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease has expired when its
+    ///   grant arrives.
     /// * [`Error::InvalidOption`] for a wrong option or name. No request is sent.
     /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have
-    /// granted.
+    /// May be dropped at any point. The background then leaves the queue, and releases what the
+    /// nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
         self.lock_with(self.settings()?, None).await
     }
 
-    /// As [`lock`](Self::lock), as a part of a longer call that has these `settings`. The limit of the wait
-    /// counts from `began`, if there is such a time.
+    /// As [`lock`](Self::lock), as a part of a longer call that has these `settings`. The limit of
+    /// the wait counts from `began`, if there is such a time.
     pub(crate) async fn lock_with(
         &self,
         settings: Arc<Settings>,
@@ -235,15 +242,17 @@ impl<F: MaybeFence> Mutex<F> {
         let began = began.unwrap_or(self.redsync.engine.begin_call()?);
         let mut acquiring = Acquiring::begin(&self.redsync.engine, &settings.name, began);
         let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
-        let locked =
-            wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring).instrument(span).await;
+        let locked = wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring)
+            .instrument(span)
+            .await;
         acquiring.end(locked)?.fenced()
     }
 
-    /// Acquires the lock if it is free, without waiting. A taken lock is an error, so `?` never goes on
-    /// without the lock. Go's redsync: `Mutex.TryLock`.
+    /// Acquires the lock if it is free, without waiting. A taken lock is an error, so `?` never
+    /// goes on without the lock. Go's redsync: `Mutex.TryLock`.
     ///
-    /// It is [`lock`](Mutex::lock) with [`Wait::tries(1)`](Wait::tries), whatever [`wait`](Mutex::wait) says.
+    /// It is [`lock`](Mutex::lock) with [`Wait::tries(1)`](Wait::tries), whatever
+    /// [`wait`](Mutex::wait) says.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -268,8 +277,8 @@ impl<F: MaybeFence> Mutex<F> {
         self.clone().wait(Wait::tries(1)).lock().await
     }
 
-    /// Acquires the lock if it is free, without waiting. **A taken lock is `Ok(None)`, so `?` alone does not
-    /// stop the caller.**
+    /// Acquires the lock if it is free, without waiting. **A taken lock is `Ok(None)`, so `?` alone
+    /// does not stop the caller.**
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -293,19 +302,24 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Errors
     ///
-    /// [`Error::NoQuorum`], [`Error::ValidityExhausted`], [`Error::InvalidOption`] or [`Error::ShutDown`], as
-    /// [`lock`](Mutex::lock).
+    /// [`Error::NoQuorum`], [`Error::ValidityExhausted`], [`Error::InvalidOption`] or
+    /// [`Error::ShutDown`], as [`lock`](Mutex::lock).
     ///
     /// # Cancel safety
     ///
     /// May be dropped at any point. The background releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let settings = self.settings()?;
-        let mut acquiring =
-            Acquiring::begin(&self.redsync.engine, &settings.name, self.redsync.engine.clock.now());
+        let mut acquiring = Acquiring::begin(
+            &self.redsync.engine,
+            &settings.name,
+            self.redsync.engine.clock.now(),
+        );
         acquiring.tries = 1;
         let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
-        let tried = try_once(&self.redsync.engine, &settings, TryLimit::None).instrument(span).await;
+        let tried = try_once(&self.redsync.engine, &settings, TryLimit::None)
+            .instrument(span)
+            .await;
         match acquiring.end(tried) {
             Ok(guard) => guard.fenced().map(Some),
             Err(Error::Taken { .. }) => Ok(None),
@@ -313,8 +327,8 @@ impl<F: MaybeFence> Mutex<F> {
         }
     }
 
-    /// Acquires the lock as [`lock`](Mutex::lock) does, unless `cancel` completes first. Go's redsync:
-    /// `Mutex.LockContext`.
+    /// Acquires the lock as [`lock`](Mutex::lock) does, unless `cancel` completes first. Go's
+    /// redsync: `Mutex.LockContext`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -338,7 +352,10 @@ impl<F: MaybeFence> Mutex<F> {
     /// # Cancel safety
     ///
     /// As [`lock`](Mutex::lock).
-    pub async fn lock_unless(&self, cancel: impl Future<Output = ()> + Send) -> Result<Guard<F>, Error> {
+    pub async fn lock_unless(
+        &self,
+        cancel: impl Future<Output = ()> + Send,
+    ) -> Result<Guard<F>, Error> {
         tokio::select! {
             biased;
             () = cancel => Err(Error::Cancelled { name: self.checked_name()?.clone() }),
@@ -349,12 +366,13 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Fencing
 impl Mutex {
-    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every earlier
-    /// holder.
+    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every
+    /// earlier holder.
     ///
     /// A resource that compares fences can reject the late write of a paused holder.
-    /// [`FenceCheck`](crate::FenceCheck) does so inside one process, and `docs/fencing.md` in the repository
-    /// has recipes for SQL, Redis and HTTP. Most acquisitions with a fence take no extra round trip.
+    /// [`FenceCheck`](crate::FenceCheck) does so inside one process, and `docs/fencing.md` in the
+    /// repository has recipes for SQL, Redis and HTTP. Most acquisitions with a fence take no extra
+    /// round trip.
     ///
     /// Each name leaves a counter on each node for 30 days. With a name for each order, set
     /// [`fence_retention`](Mutex::fence_retention).
@@ -373,18 +391,32 @@ impl Mutex {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn fenced(self) -> Mutex<Fence> {
-        let Self { redsync, name, options, is_shared, fence: PhantomData } = self;
-        Mutex { redsync, name, options, is_shared, fence: PhantomData }
+        let Self {
+            redsync,
+            name,
+            options,
+            is_shared,
+            fence: PhantomData,
+        } = self;
+        Mutex {
+            redsync,
+            name,
+            options,
+            is_shared,
+            fence: PhantomData,
+        }
     }
 }
 
 /// # Running work with a fence
 impl Mutex<Fence> {
-    /// As `run` of a lock without fences, but passes the fence to the work: `run(|fence| async move { … })`.
+    /// As `run` of a lock without fences, but passes the fence to the work:
+    /// `run(|fence| async move { … })`.
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work completes.
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -392,7 +424,9 @@ impl Mutex<Fence> {
     pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
         let guard = self.lock().await?;
         let fence = guard.fence();
-        guard.run_and_release(async move { work(fence).await }).await
+        guard
+            .run_and_release(async move { work(fence).await })
+            .await
     }
 
     /// As `try_run` of a lock without fences, but passes the fence to the work:
@@ -400,8 +434,8 @@ impl Mutex<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the work
-    /// completes.
+    /// Those of [`try_lock`](Mutex::try_lock), and [`Error::Lost`] if the lock is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
@@ -410,9 +444,14 @@ impl Mutex<Fence> {
         &self,
         work: impl FnOnce(Fence) -> W,
     ) -> Result<Option<W::Output>, Error> {
-        let Some(guard) = self.try_lock().await? else { return Ok(None) };
+        let Some(guard) = self.try_lock().await? else {
+            return Ok(None);
+        };
         let fence = guard.fence();
-        guard.run_and_release(async move { work(fence).await }).await.map(Some)
+        guard
+            .run_and_release(async move { work(fence).await })
+            .await
+            .map(Some)
     }
 
     /// As `run_blocking` of a lock without fences, but also passes the fence to the work:
@@ -420,19 +459,22 @@ impl Mutex<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the lock is acquired, dropping the future does not stop `work`. The lock is released when it
-    /// returns.
+    /// Once the lock is acquired, dropping the future does not stop `work`. The lock is released
+    /// when it returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Fence, &LostSignal) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let guard = self.lock().await?;
         let fence = guard.fence();
-        guard.run_on_thread_and_release(move |lost| work(fence, lost)).await
+        guard
+            .run_on_thread_and_release(move |lost| work(fence, lost))
+            .await
     }
 }
 
@@ -440,11 +482,14 @@ option_methods!([F] Mutex<F>, options);
 
 /// # Other settings
 impl<F: MaybeFence> Mutex<F> {
-    /// The same lock for a reader: any number of readers can hold it at once, but never together with an
-    /// exclusive holder. See [`RwMutex`](crate::RwMutex).
+    /// The same lock for a reader: any number of readers can hold it at once, but never together
+    /// with an exclusive holder. See [`RwMutex`](crate::RwMutex).
     #[must_use]
     pub fn shared(self) -> Self {
-        Self { is_shared: true, ..self }
+        Self {
+            is_shared: true,
+            ..self
+        }
     }
 
     /// The same lock with `options` in place of all its options.
@@ -465,22 +510,25 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Using a lease from another process
 impl<F: MaybeFence> Mutex<F> {
-    /// Takes over a lock that is already held: by another process that handed on its [`Lease`], or by a
-    /// program that uses another library (see [`Lease::from_parts`]). Go's redsync: `WithValue`.
+    /// Takes over a lock that is already held: by another process that handed on its [`Lease`], or
+    /// by a program that uses another library (see [`Lease::from_parts`]). Go's redsync:
+    /// `WithValue`.
     ///
-    /// It extends the lease by this mutex's expiry, and keeps the lease's lock delay unless this mutex has
-    /// one. The guard is valid if a majority of nodes still has the lease.
+    /// It extends the lease by this mutex's expiry, and keeps the lease's lock delay unless this
+    /// mutex has one. The guard is valid if a majority of nodes still has the lease.
     ///
     /// # Errors
     ///
     /// * [`Error::AlreadyExpired`], [`Error::Taken`] or [`Error::NoQuorum`], as [`Guard::extend`].
-    /// * [`Error::InvalidOption`] if the lease belongs to another lock, if a [fenced](Mutex::fenced) mutex
-    ///   adopts a lease without a fence, or if only one of mutex and lease is a reader's.
+    /// * [`Error::InvalidOption`] if the lease belongs to another lock, if a
+    ///   [fenced](Mutex::fenced) mutex adopts a lease without a fence, or if only one of mutex and
+    ///   lease is a reader's.
     /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. That does not release the lock: it expires unless a process adopts it.
+    /// May be dropped at any point. That does not release the lock: it expires unless a process
+    /// adopts it.
     pub async fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
         let settings = self.settings_for(lease, self.options.clone())?;
         F::of(lease.fence())?;
@@ -519,8 +567,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// If dropped midway, some nodes may have released the lock and others not.
     pub async fn release(&self, lease: &Lease) -> Result<(), Error> {
-        // Turns the restart guard off, so that `max_expiry` does not reject the options. A release counts no
-        // grants.
+        // Turns the restart guard off, so that `max_expiry` does not reject the options. A release
+        // counts no grants.
         let settings = self.settings_for(lease, self.options.clone().restart_guard(false))?;
         let state = TokenState::new(
             Arc::clone(&self.redsync.engine),
@@ -552,14 +600,21 @@ impl<F: MaybeFence> Mutex<F> {
     /// The settings of this lock, with `options` in place of its own.
     #[inline]
     pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
-        let mut settings =
-            Settings::new(self.checked_name()?.clone(), options, &self.redsync.engine.defaults)?;
+        let mut settings = Settings::new(
+            self.checked_name()?.clone(),
+            options,
+            &self.redsync.engine.defaults,
+        )?;
         (settings.is_fenced, settings.is_shared) = (F::IS_FENCED, self.is_shared);
         Ok(settings)
     }
 
     /// The settings for using `lease`. Fails if it belongs to another lock.
-    fn settings_for(&self, lease: &Lease, mut options: LockOptions) -> Result<Arc<Settings>, Error> {
+    fn settings_for(
+        &self,
+        lease: &Lease,
+        mut options: LockOptions,
+    ) -> Result<Arc<Settings>, Error> {
         options.lock_delay = options.lock_delay.or(Some(lease.lock_delay()));
         let settings = Arc::new(self.checked(options)?);
         if settings.name != *lease.name() {

@@ -1,7 +1,7 @@
 //! Requests that ask a holder to release its lock.
 //!
-//! A request is stored as a lease whose name is derived from the holder's token, and the holder polls that
-//! name. So the request reaches only this holder, and expires by itself.
+//! A request is stored as a lease whose name is derived from the holder's token, and the holder
+//! polls that name. So the request reaches only this holder, and expires by itself.
 
 use std::fmt;
 use std::future::pending;
@@ -26,7 +26,9 @@ pub struct ReleaseRequest {
 impl fmt::Display for ReleaseRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} asks to release the lock", self.by)?;
-        self.reason.as_ref().map_or(Ok(()), |reason| write!(f, ": {}", reason.escape_debug()))
+        self.reason
+            .as_ref()
+            .map_or(Ok(()), |reason| write!(f, ": {}", reason.escape_debug()))
     }
 }
 
@@ -38,16 +40,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The name of the request to the holder with `token`.
 pub(crate) fn name_of_request(name: &LockName, token: &str) -> Result<LockName, InvalidOption> {
-    // A token may contain any text, and be too long for a name. FNV-1a is the same in all versions of
-    // redsync.
-    let hash = token
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    // A token may contain any text, and be too long for a name. FNV-1a is the same in all versions
+    // of redsync.
+    let hash = token.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    });
     name.release_request(hash)
 }
 
-/// Polls for a request once a second, and returns the first that any node has. Never completes once the guard
-/// has ended.
+/// Polls for a request once a second, and returns the first that any node has. Never completes once
+/// the guard has ended.
 pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest {
     let (engine, claim) = (&state.engine, &state.config.claim);
     let Ok(name) = name_of_request(&claim.name, claim.token.as_str()) else {
@@ -64,7 +66,10 @@ pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest 
                 };
             }
         }
-        engine.clock.sleep_until(engine.clock.now() + POLL_INTERVAL).await;
+        engine
+            .clock
+            .sleep_until(engine.clock.now() + POLL_INTERVAL)
+            .await;
     }
     pending().await
 }

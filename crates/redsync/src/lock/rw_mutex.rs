@@ -1,7 +1,7 @@
 //! A lock for readers and writers.
 //!
-//! Both use a [`Mutex`] of the same name, and only their tokens differ. A node grants a name to any number of
-//! reader tokens at once.
+//! Both use a [`Mutex`] of the same name, and only their tokens differ. A node grants a name to any
+//! number of reader tokens at once.
 
 use crate::lock::mutex::Mutex;
 use crate::redsync::Redsync;
@@ -21,25 +21,28 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **Order.** Readers and writers wait in one queue. A release admits the next writer, or all readers up to
-/// the next writer. A reader that arrives after a waiting writer waits for it, so neither side starves.
+/// **Order.** Readers and writers wait in one queue. A release admits the next writer, or all
+/// readers up to the next writer. A reader that arrives after a waiting writer waits for it, so
+/// neither side starves.
 ///
-/// **A crashed reader** keeps writers out until its own lease expires, whatever the other readers do.
+/// **A crashed reader** keeps writers out until its own lease expires, whatever the other readers
+/// do.
 ///
-/// **Other programs.** The lock is the plain lock of its name. A writer is the same as [`Redsync::mutex`].
-/// Programs that use Go's redsync, redis-py or node-redlock count as writers.
+/// **Other programs.** The lock is the plain lock of its name. A writer is the same as
+/// [`Redsync::mutex`]. Programs that use Go's redsync, redis-py or node-redlock count as writers.
 ///
-/// **No upgrade or downgrade.** A reader cannot become a writer: two readers that tried would wait for each
-/// other for ever. Release the lock, take it as a writer, and check again what you have read. A writer that
-/// wants to become a reader must also release the lock first.
+/// **No upgrade or downgrade.** A reader cannot become a writer: two readers that tried would wait
+/// for each other for ever. Release the lock, take it as a writer, and check again what you have
+/// read. A writer that wants to become a reader must also release the lock first.
 ///
-/// **Do not** take the lock twice in one task, not even for reading: if a writer queues in between, the task
-/// and the writer deadlock. For short reads, a plain [`Mutex`] serves just as well.
+/// **Do not** take the lock twice in one task, not even for reading: if a writer queues in between,
+/// the task and the writer deadlock. For short reads, a plain [`Mutex`] serves just as well.
 ///
-/// **Fences.** Each writer's [fence](Mutex::fenced) is larger than all before it. Readers that read together
-/// may have the same fence. So a resource keeps two numbers: the largest fence that it has seen, and the
-/// largest fence of a write. It refuses writes below the first and reads below the second.
-/// [`FenceCheck::admit_reader`](crate::FenceCheck::admit_reader) does so inside one process.
+/// **Fences.** Each writer's [fence](Mutex::fenced) is larger than all before it. Readers that read
+/// together may have the same fence. So a resource keeps two numbers: the largest fence that it has
+/// seen, and the largest fence of a write. It refuses writes below the first and reads below the
+/// second. [`FenceCheck::admit_reader`](crate::FenceCheck::admit_reader) does so inside one
+/// process.
 #[derive(Clone, Debug)]
 pub struct RwMutex {
     mutex: Mutex,
@@ -47,11 +50,14 @@ pub struct RwMutex {
 
 /// # Read-write locks
 impl Redsync {
-    /// The lock called `name`, for readers and writers. The name is as in [`mutex`](Redsync::mutex).
+    /// The lock called `name`, for readers and writers. The name is as in
+    /// [`mutex`](Redsync::mutex).
     ///
     /// This sends no request. A wrong name is an error when the lock is first used.
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
-        RwMutex { mutex: self.mutex(name) }
+        RwMutex {
+            mutex: self.mutex(name),
+        }
     }
 }
 

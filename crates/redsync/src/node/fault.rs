@@ -1,7 +1,7 @@
 //! The error of one request to one node.
 //!
-//! The client needs two facts from it. [`Applied`] says whether the request may have to be undone. [`Remedy`]
-//! says that trying again is useless until a person changes something.
+//! The client needs two facts from it. [`Applied`] says whether the request may have to be undone.
+//! [`Remedy`] says that trying again is useless until a person changes something.
 
 use std::error::Error;
 use std::fmt;
@@ -24,7 +24,8 @@ pub enum Applied {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// The client could not connect: no server listens there, the name does not resolve, TLS failed, ….
+    /// The client could not connect: no server listens there, the name does not resolve, TLS
+    /// failed, ….
     Unreachable,
     /// The connection broke while the request was under way.
     Disconnected,
@@ -48,24 +49,25 @@ impl FaultKind {
 
 /// What a person has to change before the node works. Waiting does not help.
 ///
-/// A call that waits for a lock fails at once if so many nodes need a remedy that the others are no majority.
-/// [`Error::remedy`](crate::Error::remedy) then names the remedy. A guard that holds its lock keeps trying to
-/// renew it.
+/// A call that waits for a lock fails at once if so many nodes need a remedy that the others are no
+/// majority. [`Error::remedy`](crate::Error::remedy) then names the remedy. A guard that holds its
+/// lock keeps trying to renew it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {
     /// The client's access: its password, its user, or the user's permissions.
     Access,
-    /// The node's URL. The server there is not a Redis, or is a Sentinel or a member of a cluster. Or it is
-    /// too old, lacks the database, or differs in its use of TLS.
+    /// The node's URL. The server there is not a Redis, or is a Sentinel or a member of a cluster.
+    /// Or it is too old, lacks the database, or differs in its use of TLS.
     Node,
-    /// The file of a local store: its directory is missing, the user may not use it, it is damaged, or its
-    /// disk is full.
+    /// The file of a local store: its directory is missing, the user may not use it, it is damaged,
+    /// or its disk is full.
     Store,
 }
 
 impl Remedy {
-    /// Returns the most frequent of `remedies`, if so many nodes need one that the others are no majority.
+    /// Returns the most frequent of `remedies`, if so many nodes need one that the others are no
+    /// majority.
     #[doc(hidden)]
     pub fn of_too_many(remedies: impl Iterator<Item = Self>, quorum: Quorum) -> Option<Self> {
         let counts = remedies.fold([0_usize; 3], |mut counts, remedy| {
@@ -75,7 +77,8 @@ impl Remedy {
         if counts.iter().sum::<usize>() <= quorum.tolerated() {
             return None;
         }
-        // Among equally frequent ones, the first wins: without access, the client sees nothing else.
+        // Among equally frequent ones, the first wins: without access, the client sees nothing
+        // else.
         [Self::Access, Self::Node, Self::Store]
             .into_iter()
             .rev()
@@ -83,11 +86,11 @@ impl Remedy {
     }
 }
 
-/// Why a request to a node failed. Says whether the node may have applied the request, and keeps the cause
-/// for [`source`](Error::source).
+/// Why a request to a node failed. Says whether the node may have applied the request, and keeps
+/// the cause for [`source`](Error::source).
 ///
-/// The message may quote the node. It is safe to print on a terminal: one line without control characters, of
-/// at most [`MESSAGE_CHARS`](NodeFault::MESSAGE_CHARS) characters.
+/// The message may quote the node. It is safe to print on a terminal: one line without control
+/// characters, of at most [`MESSAGE_CHARS`](NodeFault::MESSAGE_CHARS) characters.
 #[derive(Clone, Debug)]
 pub struct NodeFault {
     applied: Applied,
@@ -117,11 +120,15 @@ impl NodeFault {
         Self::new(FaultKind::Disconnected, Applied::Unknown, message)
     }
 
-    /// The node answered with an error of this code, such as `READONLY`, and did not apply the request.
+    /// The node answered with an error of this code, such as `READONLY`, and did not apply the
+    /// request.
     pub fn refused(code: impl Into<String>, message: impl Into<String>) -> Self {
         // The code is the first word of the node's reply, so it is untrusted text like the message.
         let code = Some(clean(&code.into(), Self::CODE_CHARS).into());
-        Self { code, ..Self::new(FaultKind::Refused, Applied::No, message) }
+        Self {
+            code,
+            ..Self::new(FaultKind::Refused, Applied::No, message)
+        }
     }
 
     /// The node sent a reply that does not fit the request. It may have applied the request.
@@ -150,24 +157,37 @@ impl NodeFault {
     /// Returns the fault with a remedy: it persists until a person makes this change.
     #[must_use]
     pub fn with_remedy(self, remedy: Remedy) -> Self {
-        Self { remedy: Some(remedy), ..self }
+        Self {
+            remedy: Some(remedy),
+            ..self
+        }
     }
 
     /// Returns the fault with the error that caused it.
     #[must_use]
     pub fn with_source(self, source: impl Error + Send + Sync + 'static) -> Self {
-        Self { source: Some(Arc::new(source)), ..self }
+        Self {
+            source: Some(Arc::new(source)),
+            ..self
+        }
     }
 
-    /// Returns the fault with [`Applied::Unknown`]: the node may have applied the request although it failed.
+    /// Returns the fault with [`Applied::Unknown`]: the node may have applied the request although
+    /// it failed.
     #[must_use]
     pub fn perhaps_applied(self) -> Self {
-        Self { applied: Applied::Unknown, ..self }
+        Self {
+            applied: Applied::Unknown,
+            ..self
+        }
     }
 
     #[cfg(feature = "redis")]
     pub(crate) fn with_acl_command(self, has_acl_command: bool) -> Self {
-        Self { has_acl_command, ..self }
+        Self {
+            has_acl_command,
+            ..self
+        }
     }
 
     /// True if the message has an `ACL SETUSER` command that grants the missing permission.
@@ -178,7 +198,10 @@ impl NodeFault {
 
     #[cfg(feature = "redis")]
     pub(crate) fn with_reply_too_large(self, is_reply_too_large: bool) -> Self {
-        Self { is_reply_too_large, ..self }
+        Self {
+            is_reply_too_large,
+            ..self
+        }
     }
 
     /// True if the client closed the connection because a reply exceeded its size limit.
@@ -190,23 +213,30 @@ impl NodeFault {
     /// Returns the fault with `words` appended to its message.
     #[cfg(feature = "redis")]
     pub(crate) fn followed_by(self, words: &str) -> Self {
-        Self { message: clean(&format!("{self}{words}"), Self::MESSAGE_CHARS).into(), ..self }
+        Self {
+            message: clean(&format!("{self}{words}"), Self::MESSAGE_CHARS).into(),
+            ..self
+        }
     }
 
-    /// Marks an extension that failed only because other servers may still grant the lock, for at most `left`
-    /// from now.
+    /// Marks an extension that failed only because other servers may still grant the lock, for at
+    /// most `left` from now.
     #[cfg(feature = "redis")]
     pub(crate) fn with_rivals_for(self, left: Duration) -> Self {
-        Self { rivals_for: u32::try_from(left.as_micros().div_ceil(1_000)).ok(), ..self }
+        Self {
+            rivals_for: u32::try_from(left.as_micros().div_ceil(1_000)).ok(),
+            ..self
+        }
     }
 
-    /// For how much longer other servers, such as a former primary, may grant the lock instead of this node.
-    /// `None` if the node does not promise a limit.
+    /// For how much longer other servers, such as a former primary, may grant the lock instead of
+    /// this node. `None` if the node does not promise a limit.
     ///
-    /// After that time, no grant to another client counts until the failed extension would have expired. This
-    /// holds only if the extension's expiry is at most `max_expiry`.
+    /// After that time, no grant to another client counts until the failed extension would have
+    /// expired. This holds only if the extension's expiry is at most `max_expiry`.
     pub(crate) fn rivals_for(&self) -> Option<Duration> {
-        self.rivals_for.map(|millis| Duration::from_millis(millis.into()))
+        self.rivals_for
+            .map(|millis| Duration::from_millis(millis.into()))
     }
 
     /// Whether the node may have applied the request.
@@ -239,7 +269,9 @@ impl fmt::Display for NodeFault {
 
 impl Error for NodeFault {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.source.as_ref().map(|source| &**source as &(dyn Error + 'static))
+        self.source
+            .as_ref()
+            .map(|source| &**source as &(dyn Error + 'static))
     }
 }
 
@@ -249,7 +281,10 @@ mod tests {
 
     #[test]
     fn a_message_is_one_line_without_control_characters_and_not_long() {
-        let said = format!("ERR \u{1b}[31mred\u{7}\nsecond line {}", "x".repeat(3_000_000));
+        let said = format!(
+            "ERR \u{1b}[31mred\u{7}\nsecond line {}",
+            "x".repeat(3_000_000)
+        );
         for fault in [
             NodeFault::refused(said.clone(), said.clone()),
             NodeFault::unreachable(said.clone()),
@@ -258,9 +293,16 @@ mod tests {
         ] {
             let shown = fault.to_string();
             assert!(!shown.contains(char::is_control), "{shown:?}");
-            assert!(shown.chars().count() <= NodeFault::MESSAGE_CHARS + 1, "{}", shown.len());
+            assert!(
+                shown.chars().count() <= NodeFault::MESSAGE_CHARS + 1,
+                "{}",
+                shown.len()
+            );
             let code = fault.code().unwrap_or_default();
-            assert!(code.len() < 50 && !code.contains(char::is_control), "{code:?}");
+            assert!(
+                code.len() < 50 && !code.contains(char::is_control),
+                "{code:?}"
+            );
             assert!(format!("{fault:?}").len() < 3_000);
         }
     }

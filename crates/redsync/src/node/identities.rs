@@ -1,7 +1,8 @@
 //! Ensures that a store that is listed twice has only one vote.
 //!
-//! [`Redsync::check_nodes`](crate::Redsync::check_nodes) requests each node's identity, but does not wait for
-//! hung nodes. From then on, a node votes once its identity is known and differs from all others.
+//! [`Redsync::check_nodes`](crate::Redsync::check_nodes) requests each node's identity, but does
+//! not wait for hung nodes. From then on, a node votes once its identity is known and differs from
+//! all others.
 
 use std::fmt;
 use std::future::ready;
@@ -10,8 +11,8 @@ use std::sync::{Arc, Weak};
 
 use crate::events;
 use crate::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node, NodeFault,
-    Page, Place, Released, Search, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
+    NodeFault, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
@@ -25,7 +26,8 @@ pub(crate) struct Identities {
     known: Mutex<Vec<(String, usize)>>,
 }
 
-/// The node votes: its identity is known, the node refuses to return it, or `check_nodes` was never called.
+/// The node votes: its identity is known, the node refuses to return it, or `check_nodes` was never
+/// called.
 const VOTES: u8 = 0;
 /// The node has not returned its identity yet.
 const UNIDENTIFIED: u8 = 1;
@@ -52,10 +54,13 @@ impl Identities {
         }
     }
 
-    /// Stores the identity of node `index`. Returns the index of another node with the same identity.
+    /// Stores the identity of node `index`. Returns the index of another node with the same
+    /// identity.
     pub(crate) fn set_identity(&self, index: usize, identity: String) -> Option<usize> {
         let mut known = self.known.lock();
-        let other = known.iter().find(|(present, other)| *present == identity && *other != index);
+        let other = known
+            .iter()
+            .find(|(present, other)| *present == identity && *other != index);
         if let Some((_, other)) = other {
             if self.states[index].swap(DUPLICATE, Ordering::Relaxed) != DUPLICATE {
                 events::duplicate(&self.names[index], &self.names[*other]);
@@ -86,12 +91,20 @@ pub(crate) struct Voter {
 }
 
 impl Voter {
-    pub(crate) const fn new(node: Arc<dyn Node>, index: usize, identities: Arc<Identities>) -> Self {
-        Self { node, index, identities }
+    pub(crate) const fn new(
+        node: Arc<dyn Node>,
+        index: usize,
+        identities: Arc<Identities>,
+    ) -> Self {
+        Self {
+            node,
+            index,
+            identities,
+        }
     }
 
-    /// Returns `answer` if the node may vote. If its identity is unknown, requests it at the same time.
-    /// `grants` is true if an answer grants the lease.
+    /// Returns `answer` if the node may vote. If its identity is unknown, requests it at the same
+    /// time. `grants` is true if an answer grants the lease.
     fn if_voter<'a, T: Send + 'a>(
         &'a self,
         answer: impl FnOnce() -> Answer<'a, T>,
@@ -105,8 +118,8 @@ impl Voter {
                 Box::pin(async move {
                     let (identified, answer) = tokio::join!(self.identify(), answer);
                     match (identified, answer) {
-                        // The node has granted a lease that does not count. The fault makes the client
-                        // release it.
+                        // The node has granted a lease that does not count. The fault makes the
+                        // client release it.
                         (Err(fault), Ok(answer)) if grants(&answer) => Err(fault.perhaps_applied()),
                         // The node applied nothing, so there is nothing to release.
                         (_, answer) => answer,
@@ -122,8 +135,8 @@ impl Voter {
                 None => Ok(()),
                 Some(_) => Err(self.duplicate()),
             },
-            // A node that permanently refuses to return its identity may vote. After a temporary refusal, the
-            // next request tries again.
+            // A node that permanently refuses to return its identity may vote. After a temporary
+            // refusal, the next request tries again.
             Err(fault) if fault.kind() == FaultKind::Refused && !is_temporary(&fault) => {
                 self.identities.states[self.index].store(VOTES, Ordering::Relaxed);
                 Ok(())
@@ -178,7 +191,10 @@ impl Node for Voter {
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.if_voter(|| self.node.acquire(claim), |acquired| matches!(acquired, Acquired::Granted(_)))
+        self.if_voter(
+            || self.node.acquire(claim),
+            |acquired| matches!(acquired, Acquired::Granted(_)),
+        )
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {

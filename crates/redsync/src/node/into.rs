@@ -11,8 +11,8 @@ use super::Node;
 /// * an `Arc<dyn Node>`;
 /// * an array or a `Vec` of these.
 ///
-/// For nodes of different types, call [`Builder::nodes`](crate::Builder::nodes) once for each type. Nothing
-/// else needs to implement this trait.
+/// For nodes of different types, call [`Builder::nodes`](crate::Builder::nodes) once for each type.
+/// Nothing else needs to implement this trait.
 ///
 /// A pool or client of deadpool, bb8 or fred is not a node. Pass its URL to
 /// [`Redsync::connect`](crate::Redsync::connect).
@@ -27,7 +27,8 @@ pub trait IntoNodes {
     fn into_nodes(self) -> Vec<Arc<dyn Node>>;
 }
 
-// Without this attribute, the compiler suggests implementing `Node` instead of showing the advice above.
+// Without this attribute, the compiler suggests implementing `Node` instead of showing the advice
+// above.
 #[diagnostic::do_not_recommend]
 impl<N: Node> IntoNodes for N {
     fn into_nodes(self) -> Vec<Arc<dyn Node>> {
@@ -74,7 +75,9 @@ pub trait IntoUrls<U> {
 #[diagnostic::do_not_recommend]
 impl<U: AsRef<str>, I: IntoIterator<Item = U>> IntoUrls<U> for I {
     fn into_urls(self) -> Vec<String> {
-        self.into_iter().map(|url| url.as_ref().to_owned()).collect()
+        self.into_iter()
+            .map(|url| url.as_ref().to_owned())
+            .collect()
     }
 }
 
@@ -108,6 +111,10 @@ mod tests {
         Redsync::new([Arc::clone(&shared)]).unwrap();
         let mixed: Vec<Arc<dyn Node>> = vec![Arc::clone(&shared) as _, Arc::new(MemoryNode::new())];
         Redsync::new(mixed).unwrap();
-        Redsync::builder().nodes(MemoryNode::new()).nodes(shared).build().unwrap();
+        Redsync::builder()
+            .nodes(MemoryNode::new())
+            .nodes(shared)
+            .build()
+            .unwrap();
     }
 }

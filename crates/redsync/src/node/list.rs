@@ -20,22 +20,31 @@ impl Search {
     ///
     /// [`InvalidOption`] if the pattern is empty or too long.
     pub fn matching(pattern: impl Into<String>) -> Result<Self, InvalidOption> {
-        Ok(Self { pattern: Pattern::new(pattern)?, others: false })
+        Ok(Self {
+            pattern: Pattern::new(pattern)?,
+            others: false,
+        })
     }
 
     /// Every lock.
     pub fn everything() -> Self {
-        Self { pattern: Pattern::everything(), others: false }
+        Self {
+            pattern: Pattern::everything(),
+            others: false,
+        }
     }
 
-    /// Also lists every key of a server that could be a lock of another library: a text of up to 512 bytes
-    /// with an expiry. If other programs use the server, some of these are not locks.
+    /// Also lists every key of a server that could be a lock of another library: a text of up to
+    /// 512 bytes with an expiry. If other programs use the server, some of these are not locks.
     ///
-    /// Without this, a lock is listed if this library made its token, or if it has a queue or a fence
-    /// counter.
+    /// Without this, a lock is listed if this library made its token, or if it has a queue or a
+    /// fence counter.
     #[must_use]
     pub fn and_others(self) -> Self {
-        Self { others: true, ..self }
+        Self {
+            others: true,
+            ..self
+        }
     }
 }
 
@@ -45,7 +54,8 @@ impl Default for Search {
     }
 }
 
-/// The answer to [`Node::list`](super::Node::list): some of the locks, and a cursor for the next page.
+/// The answer to [`Node::list`](super::Node::list): some of the locks, and a cursor for the next
+/// page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
@@ -79,7 +89,12 @@ pub struct Listed {
 impl Listed {
     /// The lock `name`, held by `holder`, with `waiting` waiters and without a fence counter.
     pub const fn new(name: LockName, holder: Holder, waiting: u64) -> Self {
-        Self { name, holder, waiting, fence: None }
+        Self {
+            name,
+            holder,
+            waiting,
+            fence: None,
+        }
     }
 
     /// Returns the lock with its fence counter.

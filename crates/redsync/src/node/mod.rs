@@ -1,16 +1,17 @@
 //! The contract for stores that grant leases, and the stores that need no server.
 //!
-//! A lock needs one node, or a majority of several. [`Redsync::connect`](crate::Redsync::connect) opens nodes
-//! by URL, so most programs never use this module. It has:
+//! A lock needs one node, or a majority of several. [`Redsync::connect`](crate::Redsync::connect)
+//! opens nodes by URL, so most programs never use this module. It has:
 //!
-//! * [`MemoryNode`] for one process, and `SqliteNode` (feature `sqlite`) for one machine. `RedisNode` is in
-//!   `redsync::redis`.
-//! * [`Node`], to bring a store of your own, with its requests, answers and [faults](NodeFault). The crate
-//!   `redsync-conformance` in the repository tests a node against this contract.
-//! * [`random_token`], [`this_process`] and others, for programs that send requests to a node directly.
+//! * [`MemoryNode`] for one process, and `SqliteNode` (feature `sqlite`) for one machine.
+//!   `RedisNode` is in `redsync::redis`.
+//! * [`Node`], to bring a store of your own, with its requests, answers and [faults](NodeFault).
+//!   The crate `redsync-conformance` in the repository tests a node against this contract.
+//! * [`random_token`], [`this_process`] and others, for programs that send requests to a node
+//!   directly.
 //!
-//! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The client is
-//! responsible for the quorum, validity, renewal and clean-up.
+//! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The
+//! client is responsible for the quorum, validity, renewal and clean-up.
 
 pub(crate) mod fault;
 pub(crate) mod identities;
@@ -41,7 +42,8 @@ pub use self::place::{Claim, ClientId, Entered, Grant, Listener, Look, Place, Pl
 pub use self::sqlite::{Sharing, SqliteNode};
 pub use self::url::redacted;
 pub use crate::protocol::{
-    Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, Ticket, Uptime,
+    Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, Ticket,
+    Uptime,
 };
 pub use crate::tokens::{drawn_reader_token, drawn_token, random_token, this_process};
 
@@ -59,124 +61,132 @@ use crate::protocol::{LockName, ServerRun, Token};
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {
     let is_server = |scheme: &str| url::scheme::Scheme::of(&scheme.to_ascii_lowercase()).is_some();
-    url::read(url).is_ok_and(|url| url::scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
+    url::read(url)
+        .is_ok_and(|url| url::scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
 }
 
 /// A node's answer to one request.
 ///
-/// A caller may drop it at any time. That does not cancel the request: the node may still apply it, so the
-/// caller has to undo it.
+/// A caller may drop it at any time. That does not cancel the request: the node may still apply it,
+/// so the caller has to undo it.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Send + 'a>>;
 
 /// One independent store that grants leases.
 ///
-/// All methods but [`connecting`](Node::connecting) and [`may_fail_over`](Node::may_fail_over) are required.
-/// These rules hold for all requests:
+/// All methods but [`connecting`](Node::connecting) and [`may_fail_over`](Node::may_fail_over) are
+/// required. These rules hold for all requests:
 ///
-/// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`] says
-///   whether the node may have applied the request.
+/// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`]
+///   says whether the node may have applied the request.
 /// * Requests have no deadline. The caller drops the answer when its time is up.
-/// * If a task awaits or drops each answer before its next request, the node applies these requests in order,
-///   as long as the connection stays the same.
+/// * If a task awaits or drops each answer before its next request, the node applies these requests
+///   in order, as long as the connection stays the same.
 /// * If the caller drops an answer before its first poll, the node never gets the request.
 ///
-/// **Readers.** Tokens that [are shared](Token::is_shared) may have the lease of a name together. While they
-/// do:
+/// **Readers.** Tokens that [are shared](Token::is_shared) may have the lease of a name together.
+/// While they do:
 ///
 /// * The holder in all answers is [`Token::READERS`]. Its time left is that of the longest lease.
-/// * Each reader has its own expiry. A release ends only its own lease. The name is free when the last one
-///   has ended. If a release makes the time left shorter, the node calls [`Listener::freed`] for the first
-///   waiter.
-/// * [`acquire`](Node::acquire) grants a reader a lease beside others only if no live waiter is in the queue.
-/// * When the node hands the lease over to a reader, it also grants it to the readers directly behind it in
-///   the queue, up to the first waiter that is not a reader. This also happens when a waiter leaves the
-///   queue, so that readers move to its front.
-/// * A reader's fenced grant raises the counter only if no other reader has raised it since the first of them
-///   got the lease. Otherwise the reader gets the counter's current value.
-/// * For [`extend`](Node::extend) with [`IfFree::Retake`], a name that other readers hold counts as free for
-///   a reader.
+/// * Each reader has its own expiry. A release ends only its own lease. The name is free when the
+///   last one has ended. If a release makes the time left shorter, the node calls
+///   [`Listener::freed`] for the first waiter.
+/// * [`acquire`](Node::acquire) grants a reader a lease beside others only if no live waiter is in
+///   the queue.
+/// * When the node hands the lease over to a reader, it also grants it to the readers directly
+///   behind it in the queue, up to the first waiter that is not a reader. This also happens when a
+///   waiter leaves the queue, so that readers move to its front.
+/// * A reader's fenced grant raises the counter only if no other reader has raised it since the
+///   first of them got the lease. Otherwise the reader gets the counter's current value.
+/// * For [`extend`](Node::extend) with [`IfFree::Retake`], a name that other readers hold counts as
+///   free for a reader.
 ///
 /// [`Display`](fmt::Display) names the node in messages, without a password.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
-    /// Returns a text that two nodes share if, and only if, they are the same store. A server that is listed
-    /// twice would vote twice. Redis: the server's run id, or without one its address.
+    /// Returns a text that two nodes share if, and only if, they are the same store. A server that
+    /// is listed twice would vote twice. Redis: the server's run id, or without one its address.
     fn identity(&self) -> Answer<'_, String>;
 
-    /// Returns a future that connects, if the node has no open connection for requests about the lock `name`.
-    /// Default: `None`.
+    /// Returns a future that connects, if the node has no open connection for requests about the
+    /// lock `name`. Default: `None`.
     ///
-    /// The client awaits this future before a request's deadline starts, unless a majority of the other nodes
-    /// is connected. So the future needs a time-out of its own. If it fails, the client sends the request
-    /// anyway.
+    /// The client awaits this future before a request's deadline starts, unless a majority of the
+    /// other nodes is connected. So the future needs a time-out of its own. If it fails, the client
+    /// sends the request anyway.
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
         let _ = name;
         None
     }
 
-    /// Returns for how long the node has certainly remembered every lease that it granted of this lock.
+    /// Returns for how long the node has certainly remembered every lease that it granted of this
+    /// lock.
     ///
-    /// The answer must be true for the server process that made the last grant, or for a later one. With the
-    /// restart guard on, the client calls this after each acquisition, so it must be cheap. Redis: the
-    /// server's uptime, read at the start of the connection.
+    /// The answer must be true for the server process that made the last grant, or for a later one.
+    /// With the restart guard on, the client calls this after each acquisition, so it must be
+    /// cheap. Redis: the server's uptime, read at the start of the connection.
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime>;
 
-    /// True if another server may replace this one and lack its latest leases, as a promoted replica does.
-    /// Default: false.
+    /// True if another server may replace this one and lack its latest leases, as a promoted
+    /// replica does. Default: false.
     ///
-    /// [`Builder::max_expiry`](crate::Builder::max_expiry) then limits leases, the restart guard is on, and
-    /// waiters confirm pushed grants. The node counts its [`uptime`](Node::uptime) from the moment when no
-    /// former server can grant leases any more. Until that moment, [`extend`](Node::extend) fails with a
-    /// fault that says that the request may have been applied. On a `RedisNode`, a guard may still count such
-    /// an extension, if its current lease lasts beyond that moment.
+    /// [`Builder::max_expiry`](crate::Builder::max_expiry) then limits leases, the restart guard is
+    /// on, and waiters confirm pushed grants. The node counts its [`uptime`](Node::uptime) from the
+    /// moment when no former server can grant leases any more. Until that moment,
+    /// [`extend`](Node::extend) fails with a fault that says that the request may have been
+    /// applied. On a `RedisNode`, a guard may still count such an extension, if its current lease
+    /// lasts beyond that moment.
     fn may_fail_over(&self) -> bool {
         false
     }
 
-    /// Returns a short warning to the operator for each reason why this store is unfit to hold locks. Empty
-    /// if none is known. Redis: the server is a replica, or it may evict keys.
+    /// Returns a short warning to the operator for each reason why this store is unfit to hold
+    /// locks. Empty if none is known. Redis: the server is a replica, or it may evict keys.
     fn health_warnings(&self) -> Answer<'_, Vec<String>>;
 
     /// Grants the lease if the name is free. Otherwise names the holder and changes nothing.
     ///
-    /// If this token already has the lease, its expiry restarts, unless the lease lasts longer anyway. A
-    /// delayed request must not shorten a lease that was extended since.
+    /// If this token already has the lease, its expiry restarts, unless the lease lasts longer
+    /// anyway. A delayed request must not shorten a lease that was extended since.
     ///
-    /// If the claim asks for a fence, the grant raises the lock's counter by at least one, and up to the
-    /// proposed fence. No proposal takes the counter more than a second ahead of the node's clock. A new
-    /// counter starts at most a second behind that clock. If the token already has the lease, the node
-    /// answers with the counter's current value. The counter outlives leases: the node keeps it for the
-    /// retention time of the latest request. A node that cannot raise the counter refuses a fenced claim.
+    /// If the claim asks for a fence, the grant raises the lock's counter by at least one, and up
+    /// to the proposed fence. No proposal takes the counter more than a second ahead of the node's
+    /// clock. A new counter starts at most a second behind that clock. If the token already has the
+    /// lease, the node answers with the counter's current value. The counter outlives leases: the
+    /// node keeps it for the retention time of the latest request. A node that cannot raise the
+    /// counter refuses a fenced claim.
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired>;
 
-    /// If this token has the lease, sets it to end `claim.expiry` from now, which may be earlier or later
-    /// than before. `if_free` says what happens if the name is free. Another token's lease stays as it is.
+    /// If this token has the lease, sets it to end `claim.expiry` from now, which may be earlier or
+    /// later than before. `if_free` says what happens if the name is free. Another token's lease
+    /// stays as it is.
     ///
-    /// If the claim has a fence, and the token has the lease afterwards, the node raises a lower counter to
-    /// that fence.
+    /// If the claim has a fence, and the token has the lease afterwards, the node raises a lower
+    /// counter to that fence.
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended>;
 
-    /// Adds a queue entry for each of `places`, or renews the existing one. There is at least one, and all
-    /// belong to the same lock and to `client`.
+    /// Adds a queue entry for each of `places`, or renews the existing one. There is at least one,
+    /// and all belong to the same lock and to `client`.
     ///
-    /// A token that already has the lease keeps it, and its expiry restarts. If the name is free, the node
-    /// grants it to the first waiter in the queue, whether or not that waiter is among `places`. A waiter
-    /// counts as dead if it does not renew its queue entry within its claim's expiry.
+    /// A token that already has the lease keeps it, and its expiry restarts. If the name is free,
+    /// the node grants it to the first waiter in the queue, whether or not that waiter is among
+    /// `places`. A waiter counts as dead if it does not renew its queue entry within its claim's
+    /// expiry.
     ///
-    /// If a waiter's claim asks for a fence, the later grant raises the counter as [`acquire`](Node::acquire)
-    /// does. If the node cannot raise the counter, it grants the lease without a fence, because a hand-over
-    /// has no caller to refuse.
+    /// If a waiter's claim asks for a fence, the later grant raises the counter as
+    /// [`acquire`](Node::acquire) does. If the node cannot raise the counter, it grants the lease
+    /// without a fence, because a hand-over has no caller to refuse.
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered>;
 
-    /// Takes the lease back from the token of `place`, and puts that token back into the queue, ordered by
-    /// its ticket. In the same step, the node grants the lease to the first waiter in the queue, which may be
-    /// the same token. If another token has the lease, this works like [`enter`](Node::enter).
+    /// Takes the lease back from the token of `place`, and puts that token back into the queue,
+    /// ordered by its ticket. In the same step, the node grants the lease to the first waiter in
+    /// the queue, which may be the same token. If another token has the lease, this works like
+    /// [`enter`](Node::enter).
     fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered>;
 
-    /// Ends the lease if this token has it, and hands it over in the same step, as `succession` says. Removes
-    /// the token from the queue, too. Another token's lease stays as it is.
+    /// Ends the lease if this token has it, and hands it over in the same step, as `succession`
+    /// says. Removes the token from the queue, too. Another token's lease stays as it is.
     ///
-    /// In the same step, the node skips waiters that did not renew their queue entries in time, and waiters
-    /// that it can no longer reach.
+    /// In the same step, the node skips waiters that did not renew their queue entries in time, and
+    /// waiters that it can no longer reach.
     fn release<'a>(
         &'a self,
         name: &'a LockName,
@@ -184,33 +194,34 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         succession: Succession,
     ) -> Answer<'a, Released>;
 
-    /// Returns the holder, its remaining time and the waiters, and the node's clock. Changes nothing.
+    /// Returns the holder, its remaining time and the waiters, and the node's clock. Changes
+    /// nothing.
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look>;
 
-    /// Returns one page of the held locks whose names match the search. `from` is empty for the first page,
-    /// then the [`next`](Page::next) of the page before. Changes nothing.
+    /// Returns one page of the held locks whose names match the search. `from` is empty for the
+    /// first page, then the [`next`](Page::next) of the page before. Changes nothing.
     ///
-    /// A lock that is held from before the first request until after the last answer is on at least one page.
-    /// A lock that is taken or released meanwhile may be missing. Each page costs the node a bounded time,
-    /// and may be empty.
+    /// A lock that is held from before the first request until after the last answer is on at least
+    /// one page. A lock that is taken or released meanwhile may be missing. Each page costs the
+    /// node a bounded time, and may be empty.
     fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page>;
 
-    /// Registers `listener` to receive the pushes for the waiters of `client`. The client calls this once,
-    /// before its first [`enter`](Node::enter).
+    /// Registers `listener` to receive the pushes for the waiters of `client`. The client calls
+    /// this once, before its first [`enter`](Node::enter).
     ///
-    /// If the node notices that a listener is gone, its waiters count as dead. A server notices this when the
-    /// connection closes.
+    /// If the node notices that a listener is gone, its waiters count as dead. A server notices
+    /// this when the connection closes.
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
 
-    /// The run of the server that the node connected to last, without a request. `None` if the node cannot
-    /// tell. Only a `RedisNode` with a connection of its own can.
+    /// The run of the server that the node connected to last, without a request. `None` if the node
+    /// cannot tell. Only a `RedisNode` with a connection of its own can.
     #[doc(hidden)]
     fn server_run(&self) -> Option<ServerRun> {
         None
     }
 
-    /// The cell in which this node's first client records whether both follow tokio's paused time. Only a
-    /// [`MemoryNode`] has one.
+    /// The cell in which this node's first client records whether both follow tokio's paused time.
+    /// Only a [`MemoryNode`] has one.
     #[doc(hidden)]
     fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
         None

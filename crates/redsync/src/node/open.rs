@@ -1,4 +1,5 @@
-//! Opens the node that a URL names. The scheme selects the kind of node, which parses the rest of the URL.
+//! Opens the node that a URL names. The scheme selects the kind of node, which parses the rest of
+//! the URL.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -17,21 +18,30 @@ use crate::sync::Mutex;
 /// [`InvalidUrl`] if the URL is not understood, or if this build does not support its kind of node.
 pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl> {
     let url = &*url::read(url)?;
-    match scheme::split(url).map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
+    match scheme::split(url)
+        .map(|(scheme, _)| scheme.to_ascii_lowercase())
+        .as_deref()
+    {
         Some("memory") => memory(url, clock),
         Some("sqlite") => sqlite(url),
         Some(scheme) if Scheme::of(scheme).is_some() => redis(url),
         // Celery has one such URL for each sentinel, and the primary's name elsewhere.
-        Some("sentinel") => {
-            Err(InvalidUrl::new(url, format!("sentinel:// names no primary; {AS_SENTINELS}")))
-        }
-        Some(other) => Err(InvalidUrl::new(url, format!("{other}:// names no node; {KINDS}"))),
-        None if url.contains("://") => {
-            Err(InvalidUrl::new(url, format!("its scheme names no node; {KINDS}")))
-        }
-        None if url.starts_with("redis-cli ") || url.starts_with('-') => {
-            Err(InvalidUrl::new(url, format!("it has options of redis-cli; {AS_URL}")))
-        }
+        Some("sentinel") => Err(InvalidUrl::new(
+            url,
+            format!("sentinel:// names no primary; {AS_SENTINELS}"),
+        )),
+        Some(other) => Err(InvalidUrl::new(
+            url,
+            format!("{other}:// names no node; {KINDS}"),
+        )),
+        None if url.contains("://") => Err(InvalidUrl::new(
+            url,
+            format!("its scheme names no node; {KINDS}"),
+        )),
+        None if url.starts_with("redis-cli ") || url.starts_with('-') => Err(InvalidUrl::new(
+            url,
+            format!("it has options of redis-cli; {AS_URL}"),
+        )),
         None => Err(InvalidUrl::new(url, format!("it has no scheme; {KINDS}"))),
     }
 }
@@ -44,7 +54,10 @@ fn memory(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl
     static NAMED: LazyLock<Mutex<HashMap<String, MemoryNode>>> = LazyLock::new(Mutex::default);
     let name = &url["memory:".len()..];
     if name.starts_with('/') {
-        return Err(InvalidUrl::new(url, "write memory: or memory:NAME, without slashes"));
+        return Err(InvalidUrl::new(
+            url,
+            "write memory: or memory:NAME, without slashes",
+        ));
     }
     if name.is_empty() {
         return Ok(Arc::new(MemoryNode::named(None, Arc::clone(clock))));
@@ -63,7 +76,10 @@ fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "sqlite"))]
 fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(url, "this build has no SQLite nodes; turn on the feature `sqlite`"))
+    Err(InvalidUrl::new(
+        url,
+        "this build has no SQLite nodes; turn on the feature `sqlite`",
+    ))
 }
 
 #[cfg(feature = "redis")]
@@ -73,7 +89,10 @@ fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "redis"))]
 fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(url, "this build has no Redis nodes; turn on the feature `redis`"))
+    Err(InvalidUrl::new(
+        url,
+        "this build has no Redis nodes; turn on the feature `redis`",
+    ))
 }
 
 #[cfg(test)]
@@ -99,27 +118,52 @@ mod tests {
         assert!(refused("sqlite:relative.db").contains("absolute path"));
         assert!(refused("sqlite://relative.db").contains("absolute path"));
         assert!(refused("sqlite:///locks.db?mod=0660").contains("as in ?mode=0660"));
-        for mode in ["", "0640", "0777", "rw", "00660", "0o660", "1660", "0660&x=1"] {
+        for mode in [
+            "", "0640", "0777", "rw", "00660", "0o660", "1660", "0660&x=1",
+        ] {
             assert!(
                 refused(&format!("sqlite:///locks.db?mode={mode}")).contains("0600, 0660 or 0666"),
                 "{mode}"
             );
         }
-        assert!(refused("-h h -a p").contains("redis-cli; write a URL: redis://:PASSWORD@HOST:PORT"));
-        assert!(refused("redis://a,b").contains("write a scheme before each"), "{}", refused("redis://a,b"));
+        assert!(
+            refused("-h h -a p").contains("redis-cli; write a URL: redis://:PASSWORD@HOST:PORT")
+        );
+        assert!(
+            refused("redis://a,b").contains("write a scheme before each"),
+            "{}",
+            refused("redis://a,b")
+        );
         assert!(refused("redis://::1:7801").contains("in brackets: redis://[::1]:7801"));
         assert!(refused("valkey://ann:p@fe80::1").contains("in brackets: valkey://[fe80::1]"));
         assert!(refused("redis://h:1,password=p").contains("redis://:PASSWORD@HOST:PORT"));
-        assert!(refused("redis://").contains("names no host"), "{}", refused("redis://"));
-        assert!(refused("redis://h:99999").contains("port"), "{}", refused("redis://h:99999"));
-        assert!(refused("redis://h/first").contains("database number"), "{}", refused("redis://h/first"));
         assert!(
-            refused("redis://h/?colour=red")
-                .contains("\"colour\" is not one of its parameters; redsync takes db, user, password"),
+            refused("redis://").contains("names no host"),
+            "{}",
+            refused("redis://")
+        );
+        assert!(
+            refused("redis://h:99999").contains("port"),
+            "{}",
+            refused("redis://h:99999")
+        );
+        assert!(
+            refused("redis://h/first").contains("database number"),
+            "{}",
+            refused("redis://h/first")
+        );
+        assert!(
+            refused("redis://h/?colour=red").contains(
+                "\"colour\" is not one of its parameters; redsync takes db, user, password"
+            ),
             "{}",
             refused("redis://h/?c=d")
         );
-        assert!(refused("redis://h/?failover=5").contains("on, off"), "{}", refused("redis://h/?failover=5"));
+        assert!(
+            refused("redis://h/?failover=5").contains("on, off"),
+            "{}",
+            refused("redis://h/?failover=5")
+        );
         assert!(
             refused("redis://h/?replicas=0").contains("1 or more"),
             "{}",

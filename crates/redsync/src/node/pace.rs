@@ -1,7 +1,9 @@
-//! How fast a node answers, so that a wait with a limit can tell a distant server from a silent one.
+//! How fast a node answers, so that a wait with a limit can tell a distant server from a silent
+//! one.
 //!
-//! The engine has a [`Pace`] for each node, and connects within its [scope](Pace::scope). The node times the
-//! steps of a new connection there: the look-up, TCP, TLS and each round trip of the handshake.
+//! The engine has a [`Pace`] for each node, and connects within its [scope](Pace::scope). The node
+//! times the steps of a new connection there: the look-up, TCP, TLS and each round trip of the
+//! handshake.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,8 +14,8 @@ use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// In microseconds: the faster of the last two replies, so that one slow reply changes nothing. While the
-    /// node connects, the slowest step.
+    /// In microseconds: the faster of the last two replies, so that one slow reply changes nothing.
+    /// While the node connects, the slowest step.
     round_trip: AtomicU64,
     /// In microseconds, and at least 1. Zero before the first reply.
     last_reply: AtomicU64,
@@ -46,7 +48,8 @@ impl Pace {
         let began = Instant::now();
         let answer = step.await?;
         if let Some(pace) = Self::current() {
-            pace.round_trip.fetch_max(began.elapsed().as_micros() as u64, Relaxed);
+            pace.round_trip
+                .fetch_max(began.elapsed().as_micros() as u64, Relaxed);
             *pace.last_step.lock() = Some(Instant::now());
         }
         Ok(answer)
@@ -59,28 +62,39 @@ impl Pace {
 
     /// True if the node has opened a connection in the last `time`.
     pub(crate) fn has_connected_within(&self, time: Duration) -> bool {
-        self.last_connection.lock().is_some_and(|at| at.elapsed() < time)
+        self.last_connection
+            .lock()
+            .is_some_and(|at| at.elapsed() < time)
     }
 
     pub(crate) fn record_reply(&self, took: Duration) {
         let took = (took.as_micros() as u64).max(1);
         let previous = self.last_reply.swap(took, Relaxed);
-        self.round_trip.store(if previous == 0 { took } else { took.min(previous) }, Relaxed);
+        self.round_trip.store(
+            if previous == 0 {
+                took
+            } else {
+                took.min(previous)
+            },
+            Relaxed,
+        );
     }
 
     pub(crate) fn has_replied(&self) -> bool {
         self.last_reply.load(Relaxed) > 0
     }
 
-    /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero if it has
-    /// never answered.
+    /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero
+    /// if it has never answered.
     pub(crate) fn patience(&self) -> Duration {
         Duration::from_micros(self.round_trip.load(Relaxed)) * ROUND_TRIPS
     }
 
     /// How long ago the node answered a step of connecting.
     pub(crate) fn since_last_step(&self) -> Duration {
-        self.last_step.lock().map_or(Duration::MAX, |at| at.elapsed())
+        self.last_step
+            .lock()
+            .map_or(Duration::MAX, |at| at.elapsed())
     }
 }
 

@@ -1,15 +1,15 @@
 //! A wrapper around a node that applies the client's key prefix.
 //!
-//! It adds the prefix to the name in each request, and strips it from each name that the node returns or
-//! pushes. The rest of the client and its callers only see names without the prefix, so no name can get it
-//! twice.
+//! It adds the prefix to the name in each request, and strips it from each name that the node
+//! returns or pushes. The rest of the client and its callers only see names without the prefix, so
+//! no name can get it twice.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use super::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listed, Listener, Look, Node,
-    NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listed, Listener, Look,
+    Node, NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
@@ -40,15 +40,16 @@ impl Prefix {
         name.with_prefix(&self.0)
     }
 
-    /// The pattern for the keys of the locks that match `pattern`, except for the locks of semaphores.
+    /// The pattern for the keys of the locks that match `pattern`, except for the locks of
+    /// semaphores.
     fn plain_pattern(&self, pattern: &Pattern) -> Result<Pattern, InvalidOption> {
         let escaped = self.escaped();
         Pattern::new(format!("{escaped}{}", pattern.as_str()))
             .or_else(|_| Pattern::new(format!("{escaped}*")))
     }
 
-    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the prefix has
-    /// one.
+    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the
+    /// prefix has one.
     fn semaphore_pattern(&self) -> Result<Pattern, InvalidOption> {
         let escaped = self.escaped();
         Pattern::new(match LockName::new(&self.0)?.has_hash_tag() {
@@ -58,8 +59,12 @@ impl Prefix {
     }
 
     fn escaped(&self) -> String {
-        let escaped =
-            |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\').then_some('\\').into_iter().chain([c]);
+        let escaped = |c: char| {
+            matches!(c, '*' | '?' | '[' | ']' | '\\')
+                .then_some('\\')
+                .into_iter()
+                .chain([c])
+        };
         self.0.chars().flat_map(escaped).collect()
     }
 }
@@ -74,19 +79,32 @@ pub(crate) struct Prefixed {
 
 impl Prefixed {
     pub(crate) fn new(node: Arc<dyn Node>, prefix: Prefix) -> Self {
-        Self { node, prefix, listeners: Mutex::default() }
+        Self {
+            node,
+            prefix,
+            listeners: Mutex::default(),
+        }
     }
 
     fn key(&self, name: &LockName) -> Result<LockName, NodeFault> {
-        self.prefix.key_of(name).map_err(|invalid| refused(&invalid))
+        self.prefix
+            .key_of(name)
+            .map_err(|invalid| refused(&invalid))
     }
 
     fn claim(&self, claim: &Claim) -> Result<Claim, NodeFault> {
-        Ok(Claim { name: self.key(&claim.name)?, ..claim.clone() })
+        Ok(Claim {
+            name: self.key(&claim.name)?,
+            ..claim.clone()
+        })
     }
 
     fn place(&self, place: &Place) -> Result<Place, NodeFault> {
-        Ok(Place::new(self.claim(&place.claim)?, place.ticket, place.round))
+        Ok(Place::new(
+            self.claim(&place.claim)?,
+            place.ticket,
+            place.round,
+        ))
     }
 
     /// Lists the plain locks first, and then those of semaphores.
@@ -97,13 +115,22 @@ impl Prefixed {
         } else {
             self.prefix.semaphore_pattern()
         };
-        let of_keys = Search { pattern: pattern.map_err(|invalid| refused(&invalid))?, ..search.clone() };
+        let of_keys = Search {
+            pattern: pattern.map_err(|invalid| refused(&invalid))?,
+            ..search.clone()
+        };
         let Page { locks, next } = self.node.list(&of_keys, from).await?;
         let own = |lock: Listed| {
             let name = lock.name.without_prefix(&self.prefix.0)?;
-            search.pattern.matches(name.as_str()).then_some(Listed { name, ..lock })
+            search
+                .pattern
+                .matches(name.as_str())
+                .then_some(Listed { name, ..lock })
         };
-        let may_match_semaphores = search.pattern.as_str().starts_with(['{', '*', '?', '[', '\\']);
+        let may_match_semaphores = search
+            .pattern
+            .as_str()
+            .starts_with(['{', '*', '?', '[', '\\']);
         let next = match next {
             Some(next) => Some(format!("{pass}{next}")),
             None => (pass == PLAIN && may_match_semaphores).then(|| SEMAPHORES.to_owned()),
@@ -118,13 +145,17 @@ impl Node for Prefixed {
     }
 
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
-        let Some(name) = name else { return self.node.connecting(None) };
+        let Some(name) = name else {
+            return self.node.connecting(None);
+        };
         let key = self.key(name).ok()?;
-        // The node's future borrows the key. So this call only checks for a connection, and the block below,
-        // which owns the key, repeats it.
+        // The node's future borrows the key. So this call only checks for a connection, and the
+        // block below, which owns the key, repeats it.
         drop(self.node.connecting(Some(&key))?);
         Some(Box::pin(async move {
-            let Some(connecting) = self.node.connecting(Some(&key)) else { return Ok(()) };
+            let Some(connecting) = self.node.connecting(Some(&key)) else {
+                return Ok(());
+            };
             connecting.await
         }))
     }
@@ -155,7 +186,10 @@ impl Node for Prefixed {
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
         Box::pin(async move {
-            let places = places.iter().map(|place| self.place(place)).collect::<Result<Vec<_>, _>>()?;
+            let places = places
+                .iter()
+                .map(|place| self.place(place))
+                .collect::<Result<Vec<_>, _>>()?;
             self.node.enter(client, &places).await
         })
     }
@@ -182,7 +216,10 @@ impl Node for Prefixed {
     }
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        let listener: Arc<dyn Listener> = Arc::new(Unprefixed { listener, prefix: self.prefix.clone() });
+        let listener: Arc<dyn Listener> = Arc::new(Unprefixed {
+            listener,
+            prefix: self.prefix.clone(),
+        });
         self.node.listen(client, Arc::downgrade(&listener));
         self.listeners.lock().push(listener);
     }
@@ -209,14 +246,21 @@ struct Unprefixed {
 
 impl Listener for Unprefixed {
     fn granted(&self, grant: Grant) {
-        if let Some((listener, name)) = self.listener.upgrade().zip(grant.name.without_prefix(&self.prefix.0))
+        if let Some((listener, name)) = self
+            .listener
+            .upgrade()
+            .zip(grant.name.without_prefix(&self.prefix.0))
         {
             listener.granted(Grant { name, ..grant });
         }
     }
 
     fn freed(&self, name: LockName) {
-        if let Some((listener, name)) = self.listener.upgrade().zip(name.without_prefix(&self.prefix.0)) {
+        if let Some((listener, name)) = self
+            .listener
+            .upgrade()
+            .zip(name.without_prefix(&self.prefix.0))
+        {
             listener.freed(name);
         }
     }
@@ -228,7 +272,8 @@ impl Listener for Unprefixed {
     }
 }
 
-/// The fault for a name or pattern that is invalid with the prefix. It has a remedy, so callers do not retry.
+/// The fault for a name or pattern that is invalid with the prefix. It has a remedy, so callers do
+/// not retry.
 fn refused(invalid: &InvalidOption) -> NodeFault {
     NodeFault::refused("PREFIX", invalid.to_string()).with_remedy(Remedy::Node)
 }

@@ -1,7 +1,8 @@
-//! Leader election on top of an exclusive lock. The holder is the leader, its fence is the term, and its
-//! owner label identifies it to others.
+//! Leader election on top of an exclusive lock. The holder is the leader, its fence is the term,
+//! and its owner label identifies it to others.
 //!
-//! So an election needs no keys or requests of its own. `observer` polls the lock to learn who leads.
+//! So an election needs no keys or requests of its own. `observer` polls the lock to learn who
+//! leads.
 
 mod observer;
 
@@ -18,8 +19,8 @@ use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
-/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one candidate
-/// leads at a time, within the [limits](#limits) below.
+/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one
+/// candidate leads at a time, within the [limits](#limits) below.
 ///
 /// [`lead`](Election::lead) runs the leader's work whenever this process leads. With
 /// [`observe`](Election::observe), any process can learn who leads, without taking part.
@@ -38,30 +39,31 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128 bytes
-/// without blanks.
+/// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128
+/// bytes without blanks.
 ///
-/// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and has the
-/// same options. Do not use the name for other work: its holder would count as the leader. If the client has
-/// a default [`wait`](crate::Builder::lock_options), a campaign fails at that limit. To lift it, give the
-/// election [`Wait::forever`](crate::Wait::forever).
+/// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and
+/// has the same options. Do not use the name for other work: its holder would count as the leader.
+/// If the client has a default [`wait`](crate::Builder::lock_options), a campaign fails at that
+/// limit. To lift it, give the election [`Wait::forever`](crate::Wait::forever).
 ///
 /// **Do not** elect a leader to divide work: take a lock for each part instead.
 ///
 /// # Limits
 ///
-/// Do not rely on an election alone to protect data. Let the resource compare [terms](Leadership::term),
-/// because two processes can act as the leader in these cases:
+/// Do not rely on an election alone to protect data. Let the resource compare
+/// [terms](Leadership::term), because two processes can act as the leader in these cases:
 ///
-/// * A leader is paused, or its code blocks, until after its term. It can still write before it notices the
-///   loss. Check [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
+/// * A leader is paused, or its code blocks, until after its term. It can still write before it
+///   notices the loss. Check [`Guard::is_valid`](crate::Guard::is_valid) before each critical step.
 /// * The leader's work has spawned tasks, which do not end with it. Own them in a
 ///   [`JoinSet`](tokio::task::JoinSet), which ends them when it is dropped.
-/// * A single server restarts without its data. Candidates that were waiting hold back for one expiry, but a
-///   new one can lead beside the old leader until that one's next renewal. The
-///   [`restart_guard`](Election::restart_guard) prevents this. With one server, turn it on yourself.
-/// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without redsync's
-///   knowledge.
+/// * A single server restarts without its data. Candidates that were waiting hold back for one
+///   expiry, but a new one can lead beside the old leader until that one's next renewal. The
+///   [`restart_guard`](Election::restart_guard) prevents this. With one server, turn it on
+///   yourself.
+/// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without
+///   redsync's knowledge.
 ///
 /// `docs/safety.md` in the repository has all limits of a lock.
 #[derive(Clone, Debug)]
@@ -75,7 +77,9 @@ impl Redsync {
     ///
     /// This sends no request. A wrong name is an error when the election is first used.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
-        Election { mutex: self.mutex(name).fenced() }
+        Election {
+            mutex: self.mutex(name).fenced(),
+        }
     }
 }
 
@@ -86,44 +90,52 @@ impl Election {
 
     /// Does `work` while this candidate leads, and returns its result.
     ///
-    /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then starts
-    /// anew, in a new term. So the start and the end of `work` serve as the "elected" and "deposed"
-    /// callbacks, and always come in pairs. When `work` returns, the next candidate leads.
+    /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then
+    /// starts anew, in a new term. So the start and the end of `work` serve as the "elected" and
+    /// "deposed" callbacks, and always come in pairs. When `work` returns, the next candidate
+    /// leads.
     ///
-    /// **Another candidate leads only after `work` has ended.** The lock is released after `work` has
-    /// returned or was dropped. If the lock is lost, the nodes keep the lease a little longer than the leader
-    /// trusts it. [Limits](Election#limits) has the exceptions.
+    /// **Another candidate leads only after `work` has ended.** The lock is released after `work`
+    /// has returned or was dropped. If the lock is lost, the nodes keep the lease a little longer
+    /// than the leader trusts it. [Limits](Election#limits) has the exceptions.
     ///
-    /// A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or the lock
-    /// is lost.
+    /// A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or
+    /// the lock is lost.
     ///
-    /// An outage of the nodes does not end the call: the candidate tries again until a majority answers.
+    /// An outage of the nodes does not end the call: the candidate tries again until a majority
+    /// answers.
     ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. So [`Error::NoQuorum`] means that an
-    /// operator must fix something first; see [`Error::remedy`].
+    /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. So [`Error::NoQuorum`] means
+    /// that an operator must fix something first; see [`Error::remedy`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`, and then releases the lock as [`Mutex::run`](crate::Mutex::run)
-    /// does.
+    /// Dropping the future drops `work`, and then releases the lock as
+    /// [`Mutex::run`](crate::Mutex::run) does.
     pub async fn lead<W: Future>(
         &self,
         mut work: impl FnMut(Arc<Leadership>) -> W,
     ) -> Result<W::Output, Error> {
         loop {
-            if let Ok(output) = self.campaign_through_outages().await?.serve(&mut work).await {
+            if let Ok(output) = self
+                .campaign_through_outages()
+                .await?
+                .serve(&mut work)
+                .await
+            {
                 return Ok(output);
             }
         }
     }
 
-    /// As [`lead`](Election::lead), until `stop` completes. A campaign then ends at once. A leader keeps its
-    /// lock until `work` returns, and [`Leadership::stop_requested`] tells the work to finish.
+    /// As [`lead`](Election::lead), until `stop` completes. A campaign then ends at once. A leader
+    /// keeps its lock until `work` returns, and [`Leadership::stop_requested`] tells the work to
+    /// finish.
     ///
-    /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its work was
-    /// done.
+    /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its
+    /// work was done.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -176,7 +188,8 @@ impl Election {
 
     /// Campaigns until this candidate leads. Retries after an outage, and returns any other error.
     pub(crate) async fn campaign_through_outages(&self) -> Result<Leadership, Error> {
-        // All tries share the settings, and with them the memory of a leader from before a server's restart.
+        // All tries share the settings, and with them the memory of a leader from before a server's
+        // restart.
         let settings = self.mutex.settings()?;
         loop {
             match self.mutex.lock_with(Arc::clone(&settings), None).await {
@@ -184,21 +197,33 @@ impl Election {
                     let clock = &self.mutex.redsync.engine.clock;
                     clock.sleep_until(clock.now() + Self::RETRY_DELAY).await;
                 }
-                ended => return ended.map(|guard| Leadership { guard, stop: Stop::default() }),
+                ended => {
+                    return ended.map(|guard| Leadership {
+                        guard,
+                        stop: Stop::default(),
+                    });
+                }
             }
         }
     }
 
-    /// As [`campaign_through_outages`](Self::campaign_through_outages). `None` if `stop` comes first.
+    /// As [`campaign_through_outages`](Self::campaign_through_outages). `None` if `stop` comes
+    /// first.
     pub(crate) async fn campaign_unless(&self, stop: &Stop) -> Result<Option<Leadership>, Error> {
-        let won = stop.unless_requested(self.campaign_through_outages()).await.transpose()?;
-        Ok(won.map(|won| Leadership { stop: stop.clone(), ..won }))
+        let won = stop
+            .unless_requested(self.campaign_through_outages())
+            .await
+            .transpose()?;
+        Ok(won.map(|won| Leadership {
+            stop: stop.clone(),
+            ..won
+        }))
     }
 
     /// Waits until this candidate leads. Candidates take their turns in the order of arrival.
     ///
-    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s by
-    /// default.
+    /// After a leader's crash, the next one leads when the [expiry](Election::expiry) is over: 8 s
+    /// by default.
     ///
     /// # Errors
     ///
@@ -208,7 +233,10 @@ impl Election {
     ///
     /// May be dropped at any point. The candidate then leaves the queue.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
-        Ok(Leadership { guard: self.mutex.lock().await?, stop: Stop::default() })
+        Ok(Leadership {
+            guard: self.mutex.lock().await?,
+            stop: Stop::default(),
+        })
     }
 }
 
@@ -227,18 +255,25 @@ impl Election {
     /// The same election with `options` in place of all its options.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
-        Self { mutex: self.mutex.with(options) }
+        Self {
+            mutex: self.mutex.with(options),
+        }
     }
 }
 
 /// True if a later campaign may succeed without an operator's help.
 fn is_outage(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::ValidityExhausted) && error.remedy().is_none()
+    matches!(
+        error.kind(),
+        ErrorKind::NoQuorum | ErrorKind::ValidityExhausted
+    ) && error.remedy().is_none()
 }
 
-/// The right to lead for one term: what [`Election::campaign`] returns. It renews itself until it is dropped.
+/// The right to lead for one term: what [`Election::campaign`] returns. It renews itself until it
+/// is dropped.
 ///
-/// A dropped leadership ends in the background. End the work first: the next candidate may lead at once.
+/// A dropped leadership ends in the background. End the work first: the next candidate may lead at
+/// once.
 #[must_use = "a leadership that is dropped ends"]
 pub struct Leadership {
     pub(crate) guard: Guard<Fence>,
@@ -250,14 +285,15 @@ impl Leadership {
     /// The number of this term. It is larger than that of every earlier leader; see
     /// [`Guard::fence`](crate::Guard::fence).
     ///
-    /// Send it to each resource that the leader changes. A resource that compares terms can reject the late
-    /// write of a former leader.
+    /// Send it to each resource that the leader changes. A resource that compares terms can reject
+    /// the late write of a former leader.
     pub const fn term(&self) -> Fence {
         self.guard.fence()
     }
 
-    /// Completes when the `stop` of [`Election::lead_until`] has completed. The work should then finish and
-    /// return; the leadership lasts until it has. Without `lead_until`, it never completes.
+    /// Completes when the `stop` of [`Election::lead_until`] has completed. The work should then
+    /// finish and return; the leadership lasts until it has. Without `lead_until`, it never
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -272,14 +308,15 @@ impl Leadership {
         // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
         let output = leadership.run(work(Arc::clone(&leadership))).await?;
         if let Some(leadership) = Arc::into_inner(leadership) {
-            // The work is done. If the nodes do not answer now, the next candidate leads after the expiry.
+            // The work is done. If the nodes do not answer now, the next candidate leads after the
+            // expiry.
             let _ = leadership.resign().await;
         }
         Ok(output)
     }
 
-    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost), and how
-    /// long it [lasts](crate::Guard::remaining).
+    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost),
+    /// and how long it [lasts](crate::Guard::remaining).
     pub const fn guard(&self) -> &Guard<Fence> {
         &self.guard
     }
@@ -317,6 +354,9 @@ impl Leadership {
 
 impl fmt::Debug for Leadership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Leadership").field("term", &self.term()).field("guard", &self.guard).finish()
+        f.debug_struct("Leadership")
+            .field("term", &self.term())
+            .field("guard", &self.guard)
+            .finish()
     }
 }

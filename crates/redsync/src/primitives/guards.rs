@@ -1,7 +1,8 @@
-//! Several held locks that act as one: the result of `lock_all`, and the content of a semaphore's permit.
+//! Several held locks that act as one: the result of `lock_all`, and the content of a semaphore's
+//! permit.
 //!
-//! Each method applies the method of `Guard` to all locks and combines the results. Locks are released in
-//! reverse order.
+//! Each method applies the method of `Guard` to all locks and combines the results. Locks are
+//! released in reverse order.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,18 +26,20 @@ use crate::lock::release_request::ReleaseRequest;
 use crate::protocol::{Fence, Instant};
 pub(crate) use crate::sync::join_all;
 
-/// Several held locks. They are exclusive together until [`valid_until`](Guards::valid_until), and renew
-/// themselves until they are dropped. [`Redsync::lock_all`](crate::Redsync::lock_all) returns them.
+/// Several held locks. They are exclusive together until [`valid_until`](Guards::valid_until), and
+/// renew themselves until they are dropped. [`Redsync::lock_all`](crate::Redsync::lock_all) returns
+/// them.
 ///
-/// **Loss.** If one of the locks is lost, the guards are no longer valid. [`lost`](Guards::lost) then
-/// completes, and says which lock it was. The other locks stay held until the guards are dropped.
+/// **Loss.** If one of the locks is lost, the guards are no longer valid. [`lost`](Guards::lost)
+/// then completes, and says which lock it was. The other locks stay held until the guards are
+/// dropped.
 ///
-/// **Release.** [`unlock`](Guards::unlock) releases all locks and reports how it went. Dropped guards release
-/// in the background.
+/// **Release.** [`unlock`](Guards::unlock) releases all locks and reports how it went. Dropped
+/// guards release in the background.
 ///
-/// **One lock.** [`get`](Guards::get) and [`iter`](Guards::iter) give the [`Guard`] of each lock, with its
-/// token, its lease and its fence. Each lock has a fence of its own: send each resource the fence of its own
-/// lock.
+/// **One lock.** [`get`](Guards::get) and [`iter`](Guards::iter) give the [`Guard`] of each lock,
+/// with its token, its lease and its fence. Each lock has a fence of its own: send each resource
+/// the fence of its own lock.
 #[must_use = "guards that are dropped release their locks"]
 pub struct Guards<F = ()> {
     /// In the order of their names.
@@ -56,7 +59,13 @@ impl Guards {
 
     /// Releases all locks of a failed call, as [`Guard::undo_within`] does.
     pub(crate) async fn undo_within(self, at_most: Duration) {
-        join_all(self.into_vec().into_iter().rev().map(|guard| guard.undo_within(at_most))).await;
+        join_all(
+            self.into_vec()
+                .into_iter()
+                .rev()
+                .map(|guard| guard.undo_within(at_most)),
+        )
+        .await;
     }
 
     /// The same guards, with fences if `F` has them.
@@ -65,13 +74,18 @@ impl Guards {
         guards.map(Guards::of)
     }
 
-    /// Extends the locks periodically while the caller waits for further locks. Does nothing if renewal is on
-    /// and has no `max_hold`. Never returns.
+    /// Extends the locks periodically while the caller waits for further locks. Does nothing if
+    /// renewal is on and has no `max_hold`. Never returns.
     pub(crate) async fn extend_while_waiting(&self) -> Infallible {
         let renews = |state: &Arc<TokenState>| {
             state.config.options().renew && state.config.options().max_hold.is_none()
         };
-        let Some(first) = self.guards.first().map(Guard::state).filter(|state| !renews(state)) else {
+        let Some(first) = self
+            .guards
+            .first()
+            .map(Guard::state)
+            .filter(|state| !renews(state))
+        else {
             return pending().await;
         };
         let clock = &first.engine.clock;
@@ -106,7 +120,8 @@ impl<F> Guards<F> {
         any(self.iter().map(Guard::release_requested).collect())
     }
 
-    /// Runs `work` while all locks are exclusive, and drops it when one of them is lost. See [`Guard::run`].
+    /// Runs `work` while all locks are exclusive, and drops it when one of them is lost. See
+    /// [`Guard::run`].
     ///
     /// # Errors
     ///
@@ -117,7 +132,11 @@ impl<F> Guards<F> {
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
-        noting_cut_off(&self.guards, pin!(unless_lost(self.lost(), LostSignals::check, work))).await
+        noting_cut_off(
+            &self.guards,
+            pin!(unless_lost(self.lost(), LostSignals::check, work)),
+        )
+        .await
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
@@ -135,7 +154,8 @@ impl<F> Guards<F> {
         F: MaybeFence,
     {
         let at_work: Vec<_> = self.guards.iter_mut().map(Guard::move_to_thread).collect();
-        let (guards, output) = on_thread(self, |guards| (guards.lost().run(work), at_work).0).await?;
+        let (guards, output) =
+            on_thread(self, |guards| (guards.lost().run(work), at_work).0).await?;
         _ = guards.unlock().await.inspect_err(events::done_unreleased);
         Ok(output)
     }
@@ -151,11 +171,14 @@ impl<F> Guards<F> {
     /// As [`Guard::extend`].
     pub async fn extend(&self) -> Result<(), Error> {
         self.lost().check()?;
-        join_all(self.iter().map(Guard::extend)).await.into_iter().collect()
+        join_all(self.iter().map(Guard::extend))
+            .await
+            .into_iter()
+            .collect()
     }
 
-    /// As [`extend`](Self::extend), without waiting for servers that restart. The command needs that time to
-    /// end its process.
+    /// As [`extend`](Self::extend), without waiting for servers that restart. The command needs
+    /// that time to end its process.
     #[doc(hidden)]
     pub async fn extend_without_retries(&self) -> Result<(), Error> {
         self.lost().check()?;
@@ -163,14 +186,18 @@ impl<F> Guards<F> {
             guard.state.reconnect().await;
             guard.state.extend(guard.state.config.timing.expiry).await
         };
-        join_all(self.iter().map(extend)).await.into_iter().collect()
+        join_all(self.iter().map(extend))
+            .await
+            .into_iter()
+            .collect()
     }
 
     /// Releases all locks at once. See [`Guard::unlock`].
     ///
     /// # Errors
     ///
-    /// As [`Guard::unlock`], for the first lock with an error. The others are released nevertheless.
+    /// As [`Guard::unlock`], for the first lock with an error. The others are released
+    /// nevertheless.
     ///
     /// # Cancel safety
     ///
@@ -181,8 +208,8 @@ impl<F> Guards<F> {
     }
 }
 
-/// Generates the methods that async and blocking `Guards` share. `Guard` and `Guards` refer to the types of
-/// the calling module.
+/// Generates the methods that async and blocking `Guards` share. `Guard` and `Guards` refer to the
+/// types of the calling module.
 macro_rules! guards_methods {
     () => {
         impl<F> Guards<F> {
@@ -197,28 +224,33 @@ macro_rules! guards_methods {
 
             /// The guard of the lock called `name`.
             pub fn get(&self, name: impl AsRef<str>) -> Option<&Guard<F>> {
-                self.iter().find(|guard| guard.name().as_str() == name.as_ref())
+                self.iter()
+                    .find(|guard| guard.name().as_str() == name.as_ref())
             }
 
-            /// The instant until which all locks are exclusive: the earliest end of any of them. See
-            /// [`Guard::valid_until`].
+            /// The instant until which all locks are exclusive: the earliest end of any of them.
+            /// See [`Guard::valid_until`].
             pub fn valid_until(&self) -> Instant {
-                self.iter().map(Guard::valid_until).min().unwrap_or_default()
+                self.iter()
+                    .map(Guard::valid_until)
+                    .min()
+                    .unwrap_or_default()
             }
 
-            /// True if all locks are exclusive now. It compares the local clock and sends no request. Once
-            /// false, it stays false.
+            /// True if all locks are exclusive now. It compares the local clock and sends no
+            /// request. Once false, it stays false.
             pub fn is_valid(&self) -> bool {
                 self.iter().all(Guard::is_valid)
             }
 
-            /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is lost.
+            /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is
+            /// lost.
             pub fn remaining(&self) -> Duration {
                 self.iter().map(Guard::remaining).min().unwrap_or_default()
             }
 
-            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`] says
-            /// which. See [`Guard::lost`].
+            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`]
+            /// says which. See [`Guard::lost`].
             pub fn lost(&self) -> LostSignals {
                 self.iter().map(Guard::lost).collect()
             }
@@ -228,8 +260,8 @@ macro_rules! guards_methods {
                 any(self.iter().map(Guard::at_risk).collect())
             }
 
-            /// Ends the guards without releasing the locks, and returns their leases in the order of the
-            /// names. See [`Guard::into_lease`].
+            /// Ends the guards without releasing the locks, and returns their leases in the order
+            /// of the names. See [`Guard::into_lease`].
             pub fn into_leases(self) -> Vec<Lease> {
                 self.into_vec().into_iter().map(Guard::into_lease).collect()
             }
@@ -238,7 +270,9 @@ macro_rules! guards_methods {
         impl Guards<Fence> {
             /// The fence of each lock, by the lock's name.
             pub(crate) fn fences(&self) -> BTreeMap<String, Fence> {
-                self.iter().map(|guard| (guard.name().as_str().to_owned(), guard.fence())).collect()
+                self.iter()
+                    .map(|guard| (guard.name().as_str().to_owned(), guard.fence()))
+                    .collect()
             }
 
             /// The fence of the first lock. For a permit of one slot, that is the only one.
@@ -247,18 +281,22 @@ macro_rules! guards_methods {
             }
         }
 
-        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still have the
-        /// fences.
+        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still
+        /// have the fences.
         impl From<Guards<Fence>> for Guards {
             fn from(guards: Guards<Fence>) -> Self {
-                Self { guards: guards.into_vec().into_iter().map(Guard::from).collect() }
+                Self {
+                    guards: guards.into_vec().into_iter().map(Guard::from).collect(),
+                }
             }
         }
 
         /// One lock, for code that takes several.
         impl<F> From<Guard<F>> for Guards<F> {
             fn from(guard: Guard<F>) -> Self {
-                Self { guards: vec![guard] }
+                Self {
+                    guards: vec![guard],
+                }
             }
         }
 
@@ -271,8 +309,8 @@ macro_rules! guards_methods {
             }
         }
 
-        /// Releases the locks in reverse order of their names, so that a waiter that gets an earlier lock
-        /// finds the later ones free.
+        /// Releases the locks in reverse order of their names, so that a waiter that gets an
+        /// earlier lock finds the later ones free.
         impl<F> Drop for Guards<F> {
             fn drop(&mut self) {
                 while self.guards.pop().is_some() {}
@@ -292,7 +330,8 @@ pub(crate) use guards_methods;
 
 guards_methods!();
 
-/// Completes when one of several guards is no longer exclusive, and says which. [`Guards::lost`] returns it.
+/// Completes when one of several guards is no longer exclusive, and says which. [`Guards::lost`]
+/// returns it.
 ///
 /// It is to [`Guards`] what [`LostSignal`] is to a [`Guard`].
 ///
@@ -309,7 +348,8 @@ impl LostSignals {
         self.0.iter().all(LostSignal::is_valid)
     }
 
-    /// As [`is_valid`](LostSignals::is_valid), for use with `?` before a step that must not happen twice.
+    /// As [`is_valid`](LostSignals::is_valid), for use with `?` before a step that must not happen
+    /// twice.
     ///
     /// # Errors
     ///
@@ -337,16 +377,19 @@ impl Future for LostSignals {
     type Output = Lost;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Lost> {
-        let ended = self.0.iter_mut().filter_map(|signal| match Pin::new(signal).poll(context) {
-            Poll::Ready(lost) => Some(lost),
-            Poll::Pending => None,
-        });
+        let ended = self
+            .0
+            .iter_mut()
+            .filter_map(|signal| match Pin::new(signal).poll(context) {
+                Poll::Ready(lost) => Some(lost),
+                Poll::Pending => None,
+            });
         first_cause(ended).map_or(Poll::Pending, Poll::Ready)
     }
 }
 
-/// Picks the most informative of several endings: a loss before a release, and one with a known cause before
-/// one without.
+/// Picks the most informative of several endings: a loss before a release, and one with a known
+/// cause before one without.
 fn first_cause(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
     ended.min_by_key(|lost| (lost.was_released(), lost.cause().is_none()))
 }
@@ -355,7 +398,9 @@ fn first_cause(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
 pub(crate) fn any<T, W: Future<Output = T>>(futures: Vec<W>) -> impl Future<Output = T> {
     let mut running: Vec<_> = futures.into_iter().map(Box::pin).collect();
     poll_fn(move |context| {
-        let mut outputs = running.iter_mut().map(|future| future.as_mut().poll(context));
+        let mut outputs = running
+            .iter_mut()
+            .map(|future| future.as_mut().poll(context));
         outputs.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
 }

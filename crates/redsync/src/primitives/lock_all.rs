@@ -1,7 +1,8 @@
 //! Acquiring several locks, all or none.
 //!
-//! A call first attempts all locks concurrently. If one is taken, it keeps those with earlier names, and
-//! queues for the rest in the order of their names. All callers use that order, so they cannot deadlock.
+//! A call first attempts all locks concurrently. If one is taken, it keeps those with earlier
+//! names, and queues for the rest in the order of their names. All callers use that order, so they
+//! cannot deadlock.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -26,9 +27,9 @@ use crate::wait::{TryLimit, Wait, WaitLimit};
 
 /// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
 ///
-/// Like a [`Mutex`], it holds nothing itself. The options have the same names and apply to each lock.
-/// `max_hold` begins when the caller has all locks. `on_lost` is called once, for the first lock that is
-/// lost.
+/// Like a [`Mutex`], it holds nothing itself. The options have the same names and apply to each
+/// lock. `max_hold` begins when the caller has all locks. `on_lost` is called once, for the first
+/// lock that is lost.
 #[derive(Clone, Debug)]
 pub struct LockAll<F = ()> {
     /// One for each name, in the order of the names' bytes.
@@ -41,12 +42,12 @@ pub struct LockAll<F = ()> {
 
 /// # Several locks at once
 impl Redsync {
-    /// The locks called `names`, to hold all of them at once. Each name is as in [`mutex`](Redsync::mutex);
-    /// their order does not matter.
+    /// The locks called `names`, to hold all of them at once. Each name is as in
+    /// [`mutex`](Redsync::mutex); their order does not matter.
     ///
-    /// Use it for work that touches several things, such as a transfer between two accounts. If you acquire
-    /// the locks one by one instead, two callers with different orders wait for each other for ever. Every
-    /// caller that needs several of these locks must use `lock_all`.
+    /// Use it for work that touches several things, such as a transfer between two accounts. If you
+    /// acquire the locks one by one instead, two callers with different orders wait for each other
+    /// for ever. Every caller that needs several of these locks must use `lock_all`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -57,34 +58,42 @@ impl Redsync {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// This sends no request. An empty list or a wrong name is an error when the locks are first used.
+    /// This sends no request. An empty list or a wrong name is an error when the locks are first
+    /// used.
     pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
         let mut mutexes: Vec<Mutex> = names.into_iter().map(|name| self.mutex(name)).collect();
         mutexes.sort_by(|a, b| a.name().cmp(b.name()));
         mutexes.dedup_by(|a, b| a.name() == b.name());
-        LockAll { mutexes, options: self.engine.defaults.options.clone(), caller: None, fence: PhantomData }
+        LockAll {
+            mutexes,
+            options: self.engine.defaults.options.clone(),
+            caller: None,
+            fence: PhantomData,
+        }
     }
 }
 
 /// # Getting guards
 impl<F: MaybeFence> LockAll<F> {
-    /// Acquires all locks. If some are taken, waits for each of them in the queue; [`wait`](LockAll::wait)
-    /// limits the whole call.
+    /// Acquires all locks. If some are taken, waits for each of them in the queue;
+    /// [`wait`](LockAll::wait) limits the whole call.
     ///
-    /// If all locks are free, this takes no longer than for one. Otherwise the client keeps the locks that
-    /// come before the first taken one, in the order of their names, and waits for the others in this order.
-    /// So callers of `lock_all` never deadlock with each other, whatever names they want.
+    /// If all locks are free, this takes no longer than for one. Otherwise the client keeps the
+    /// locks that come before the first taken one, in the order of their names, and waits for the
+    /// others in this order. So callers of `lock_all` never deadlock with each other, whatever
+    /// names they want.
     ///
     /// # Errors
     ///
-    /// * Those of [`Mutex::lock`], for the first lock that could not be acquired. All others are released.
-    /// * [`Error::WouldDeadlock`] if the caller itself has one of the locks by another guard, and the wait
-    ///   has no limit.
+    /// * Those of [`Mutex::lock`], for the first lock that could not be acquired. All others are
+    ///   released.
+    /// * [`Error::WouldDeadlock`] if the caller itself has one of the locks by another guard, and
+    ///   the wait has no limit.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queue, and releases what the nodes have
-    /// granted.
+    /// May be dropped at any point. The background then leaves the queue, and releases what the
+    /// nodes have granted.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
         let locked = Box::pin(call.lock()).await;
@@ -96,8 +105,8 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// # Errors
     ///
-    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The caller then
-    /// holds none.
+    /// [`Error::Taken`] if a lock is taken, and those of [`try_lock`](LockAll::try_lock). The
+    /// caller then holds none.
     ///
     /// # Cancel safety
     ///
@@ -106,11 +115,11 @@ impl<F: MaybeFence> LockAll<F> {
         self.clone().wait(Wait::tries(1)).lock().await
     }
 
-    /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and then holds
-    /// none.
+    /// Acquires all locks if they are free, without waiting. Returns `None` if one is taken, and
+    /// then holds none.
     ///
-    /// **`?` alone does not stop the caller** at a taken lock. Prefer [`try_run`](LockAll::try_run) or
-    /// [`lock_now`](LockAll::lock_now).
+    /// **`?` alone does not stop the caller** at a taken lock. Prefer [`try_run`](LockAll::try_run)
+    /// or [`lock_now`](LockAll::lock_now).
     ///
     /// # Errors
     ///
@@ -133,8 +142,8 @@ impl<F: MaybeFence> LockAll<F> {
 
 /// # Fencing
 impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks cannot be
-    /// compared.
+    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks
+    /// cannot be compared.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -150,8 +159,18 @@ impl LockAll {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn fenced(self) -> LockAll<Fence> {
-        let Self { mutexes, options, caller, fence: PhantomData } = self;
-        LockAll { mutexes, options, caller, fence: PhantomData }
+        let Self {
+            mutexes,
+            options,
+            caller,
+            fence: PhantomData,
+        } = self;
+        LockAll {
+            mutexes,
+            options,
+            caller,
+            fence: PhantomData,
+        }
     }
 }
 
@@ -171,7 +190,10 @@ impl<F: MaybeFence> LockAll<F> {
     /// The same locks, for a `caller` that waits outside of the task that acquires them.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_caller(self, caller: Caller) -> Self {
-        Self { caller: Some(caller), ..self }
+        Self {
+            caller: Some(caller),
+            ..self
+        }
     }
 }
 
@@ -194,8 +216,11 @@ impl OrderedAcquisition {
         };
         let mut options = locks.options.clone();
         let call = MultiLockCall::begin(&first.redsync.waiters, locks.caller, &mut options)?;
-        let settings: Result<Vec<_>, _> =
-            locks.mutexes.iter().map(|mutex| mutex.checked(options.clone())).collect();
+        let settings: Result<Vec<_>, _> = locks
+            .mutexes
+            .iter()
+            .map(|mutex| mutex.checked(options.clone()))
+            .collect();
         let mut settings = settings?;
         for earlier in settings.iter_mut().rev().skip(1) {
             earlier.queue_role = QueueRole::BeforeAnotherLock;
@@ -204,27 +229,39 @@ impl OrderedAcquisition {
         let wanted = settings.into_iter().map(|mut settings| {
             (settings.is_fenced, settings.witness) = (F::IS_FENCED, witness.clone());
             let acquiring = Acquiring::begin(&call.engine, &settings.name, call.began);
-            Wanted { settings: Arc::new(settings), acquiring }
+            Wanted {
+                settings: Arc::new(settings),
+                acquiring,
+            }
         });
-        Ok(Self { wanted: wanted.collect(), call })
+        Ok(Self {
+            wanted: wanted.collect(),
+            call,
+        })
     }
 
-    /// Attempts all locks without queueing. Retries after a split vote, in which simultaneous callers each
-    /// got only a part.
+    /// Attempts all locks without queueing. Retries after a split vote, in which simultaneous
+    /// callers each got only a part.
     async fn try_once(&mut self) -> Result<Guards, Error> {
         let engine = Arc::clone(&self.call.engine);
         let mut split_vote = SplitVote::begin(&engine, &self.wanted[0].settings, None);
         loop {
             let (granted, refused) = self.attempt_first(self.wanted.len()).await;
-            let outlooks: Vec<_> = refused.iter().map(|(_, error)| split_vote.outlook(error)).collect();
-            let Some((_, error)) = refused.into_iter().next() else { return Ok(granted) };
-            // A later caller may hold one of the names but have failed on another. It then releases its
-            // locks, and yields to this caller.
+            let outlooks: Vec<_> = refused
+                .iter()
+                .map(|(_, error)| split_vote.outlook(error))
+                .collect();
+            let Some((_, error)) = refused.into_iter().next() else {
+                return Ok(granted);
+            };
+            // A later caller may hold one of the names but have failed on another. It then releases
+            // its locks, and yields to this caller.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
             granted.undo_within(Duration::MAX).await;
-            if outlooks.contains(&Outlook::Closed) || !may_block_rival || !split_vote.pause().await {
+            if outlooks.contains(&Outlook::Closed) || !may_block_rival || !split_vote.pause().await
+            {
                 return Err(error);
             }
         }
@@ -234,10 +271,14 @@ impl OrderedAcquisition {
         if self.limit() == WaitLimit::Tries(1) {
             return self.try_once().await;
         }
-        // Skips the first lock that other callers in this process wait for, and all after it: an attempt
-        // would be wasted.
+        // Skips the first lock that other callers in this process wait for, and all after it: an
+        // attempt would be wasted.
         let is_contended = |wanted: &Wanted| self.call.is_contended(&wanted.settings);
-        let uncontended = self.wanted.iter().position(is_contended).unwrap_or(self.wanted.len());
+        let uncontended = self
+            .wanted
+            .iter()
+            .position(is_contended)
+            .unwrap_or(self.wanted.len());
         let (mut held, refused) = self.attempt_first(uncontended).await;
         let refused = refused.into_iter().next();
         if let Some((at, _)) = refused {
@@ -246,7 +287,8 @@ impl OrderedAcquisition {
         if held.iter().len() == self.wanted.len() {
             return Ok(held);
         }
-        let waited = match self.prepare_to_wait(held.iter().len(), refused.map(|(_, error)| error)) {
+        let waited = match self.prepare_to_wait(held.iter().len(), refused.map(|(_, error)| error))
+        {
             Ok(()) => self.wait_for_the_others(&mut held).await,
             Err(error) => Err(error),
         };
@@ -259,15 +301,21 @@ impl OrderedAcquisition {
         }
     }
 
-    /// Attempts the first `number` locks concurrently. Returns those that it gets, and the index and error of
-    /// each of the others.
+    /// Attempts the first `number` locks concurrently. Returns those that it gets, and the index
+    /// and error of each of the others.
     async fn attempt_first(&mut self, number: usize) -> (Guards, Vec<(usize, Error)>) {
         let call = &self.call;
-        let attempts = self.wanted[..number].iter_mut().map(|Wanted { settings, acquiring }| {
-            acquiring.tries = 1;
-            let span = tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
-            call.attempt(settings).instrument(span)
-        });
+        let attempts = self.wanted[..number].iter_mut().map(
+            |Wanted {
+                 settings,
+                 acquiring,
+             }| {
+                acquiring.tries = 1;
+                let span =
+                    tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
+                call.attempt(settings).instrument(span)
+            },
+        );
         let (mut granted, mut refused) = (Guards::of(Vec::new()), Vec::new());
         for (at, answer) in join_all(attempts).await.into_iter().enumerate() {
             match answer {
@@ -282,23 +330,37 @@ impl OrderedAcquisition {
     async fn wait_for_the_others(&mut self, held: &mut Guards) -> Result<(), Error> {
         let mut may_have_lost = true;
         loop {
-            // After a loss, release the later locks and acquire again in order. Otherwise callers could
-            // deadlock.
+            // After a loss, release the later locks and acquire again in order. Otherwise callers
+            // could deadlock.
             if (take(&mut may_have_lost) || held.iter().len() == self.wanted.len())
                 && let Some(lost) = held.iter().position(|guard| !guard.is_valid())
             {
                 drop(held.split_off(lost));
             }
             let kept = held.iter().len();
-            let Some(Wanted { settings, acquiring }) = self.wanted.get_mut(kept) else { break };
+            let Some(Wanted {
+                settings,
+                acquiring,
+            }) = self.wanted.get_mut(kept)
+            else {
+                break;
+            };
             let span = tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
-            let waiting = wait_and_lock(&self.call.waiters, settings, Some(self.call.ticket), acquiring)
-                .instrument(span);
+            let waiting = wait_and_lock(
+                &self.call.waiters,
+                settings,
+                Some(self.call.ticket),
+                acquiring,
+            )
+            .instrument(span);
             let lost = async {
-                // Watching for a loss costs time for each held lock. With many locks it starts after a delay,
-                // so short waits skip it.
+                // Watching for a loss costs time for each held lock. With many locks it starts
+                // after a delay, so short waits skip it.
                 if kept > MAX_WATCHED_WITHOUT_DELAY {
-                    let (clock, kept) = (&self.call.engine.clock, u32::try_from(kept).unwrap_or(u32::MAX));
+                    let (clock, kept) = (
+                        &self.call.engine.clock,
+                        u32::try_from(kept).unwrap_or(u32::MAX),
+                    );
                     clock.sleep_until(clock.now() + WATCH_DELAY * kept).await;
                 }
                 held.lost().await
@@ -318,23 +380,29 @@ impl OrderedAcquisition {
         Ok(())
     }
 
-    /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The caller has
-    /// the first `held` locks, and `refused` is the error for the next one.
+    /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The
+    /// caller has the first `held` locks, and `refused` is the error for the next one.
     fn prepare_to_wait(&mut self, held: usize, refused: Option<Error>) -> Result<(), Error> {
-        for Wanted { settings, acquiring } in &mut self.wanted {
+        for Wanted {
+            settings,
+            acquiring,
+        } in &mut self.wanted
+        {
             acquiring.tries = 1;
             if let WaitLimit::Tries(tries) = &mut Arc::make_mut(settings).limit {
                 *tries -= 1;
             }
         }
         match refused {
-            Some(error) if error.remedy().is_some() || self.call.time_left().is_zero() => Err(error),
+            Some(error) if error.remedy().is_some() || self.call.time_left().is_zero() => {
+                Err(error)
+            }
             _ => self.check_deadlock(held),
         }
     }
 
-    /// Fails if the caller would wait without limit for a lock that it holds by another guard. Skips the
-    /// first `held` locks, which this call has acquired.
+    /// Fails if the caller would wait without limit for a lock that it holds by another guard.
+    /// Skips the first `held` locks, which this call has acquired.
     fn check_deadlock(&self, held: usize) -> Result<(), Error> {
         if self.limit() != WaitLimit::Unbounded {
             return Ok(());
@@ -352,7 +420,9 @@ impl OrderedAcquisition {
             false
         });
         match missing.get(own.get()) {
-            Some(wanted) => Err(Error::WouldDeadlock { name: wanted.settings.name.clone() }),
+            Some(wanted) => Err(Error::WouldDeadlock {
+                name: wanted.settings.name.clone(),
+            }),
             None => Ok(()),
         }
     }
@@ -363,8 +433,9 @@ impl OrderedAcquisition {
         match locked {
             Ok(held) => {
                 let guards = self.call.complete(held).into_iter().zip(acquiring);
-                let guards: Result<_, Error> =
-                    guards.map(|(guard, acquiring)| acquiring.end(Ok(guard))).collect();
+                let guards: Result<_, Error> = guards
+                    .map(|(guard, acquiring)| acquiring.end(Ok(guard)))
+                    .collect();
                 guards.map(Guards::of)
             }
             Err(error) => {
@@ -379,7 +450,8 @@ impl OrderedAcquisition {
     }
 }
 
-/// With up to this many held locks, a caller watches for their loss as soon as it waits for the next one.
+/// With up to this many held locks, a caller watches for their loss as soon as it waits for the
+/// next one.
 const MAX_WATCHED_WITHOUT_DELAY: usize = 16;
 
 /// With more locks, it starts watching after this delay for each held lock.

@@ -1,7 +1,8 @@
-//! Primitives that are built from locks: `lock_all`, semaphores, elections, and jobs that run once in each
-//! period.
+//! Primitives that are built from locks: `lock_all`, semaphores, elections, and jobs that run once
+//! in each period.
 
-// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
+// The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
+// them.
 pub(crate) mod once;
 
 pub(crate) mod election;

@@ -1,7 +1,7 @@
 //! The state of one call that acquires several locks, for `lock_all` and semaphores.
 //!
-//! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller has them
-//! all, they are renewed together.
+//! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller
+//! has them all, they are renewed together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,20 +35,35 @@ pub(crate) struct MultiLockCall {
 }
 
 impl MultiLockCall {
-    /// Begins a call. Changes `options`, so that the program's `on_lost` is called once, and not before the
-    /// caller has all locks.
+    /// Begins a call. Changes `options`, so that the program's `on_lost` is called once, and not
+    /// before the caller has all locks.
     pub(crate) fn begin(
         waiters: &Arc<Waiters>,
         caller: Option<Caller>,
         options: &mut LockOptions,
     ) -> Result<Self, Error> {
         let (engine, is_complete) = (Arc::clone(&waiters.engine), Arc::<AtomicBool>::default());
-        options.on_lost = options.on_lost.take().map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
+        options.on_lost = options
+            .on_lost
+            .take()
+            .map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
         let began = engine.begin_call()?;
-        let (end, ticket) = (options.wait.end(began), engine.node_clocks.draw(&engine.clock, began));
+        let (end, ticket) = (
+            options.wait.end(began),
+            engine.node_clocks.draw(&engine.clock, began),
+        );
         let caller = caller.unwrap_or_else(Caller::current);
         let limit = options.wait.first_try(began);
-        Ok(Self { engine, waiters: Arc::clone(waiters), caller, began, end, limit, ticket, is_complete })
+        Ok(Self {
+            engine,
+            waiters: Arc::clone(waiters),
+            caller,
+            began,
+            end,
+            limit,
+            ticket,
+            is_complete,
+        })
     }
 
     /// Makes one attempt at one lock, without queueing.
@@ -56,8 +71,8 @@ impl MultiLockCall {
         attempt(&self.engine, settings, || self.ticket, self.limit).await
     }
 
-    /// True if the call should queue without an attempt first, because other callers in this process already
-    /// wait for the lock. False if the deadline is too near for queueing.
+    /// True if the call should queue without an attempt first, because other callers in this
+    /// process already wait for the lock. False if the deadline is too near for queueing.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
         if !self.waiters.is_contended(&settings.name, || self.began) {
             return false;
@@ -66,9 +81,12 @@ impl MultiLockCall {
             return true;
         }
 
-        // Under overload, the attempts of newcomers would keep taking the later locks from the caller whose turn
-        // it is. So a few round trips are time enough.
-        let least = self.engine.patience(settings, self.limit).max(RequestTimeout::LEAST);
+        // Under overload, the attempts of newcomers would keep taking the later locks from the
+        // caller whose turn it is. So a few round trips are time enough.
+        let least = self
+            .engine
+            .patience(settings, self.limit)
+            .max(RequestTimeout::LEAST);
         self.time_left() > least && self.waiters.is_overloaded(&settings.name, self.began)
     }
 

@@ -1,8 +1,9 @@
 //! A job that runs once at each time of a schedule, or in each period, over all machines.
 //!
-//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes the lock if
-//! the job is due, and reads them again under the lock. `run_records` reads and writes the records on the
-//! nodes. A job with a schedule also leaves `notes` about each attempt, which only operators read.
+//! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes
+//! the lock if the job is due, and reads them again under the lock. `run_records` reads and writes
+//! the records on the nodes. A job with a schedule also leaves `notes` about each attempt, which
+//! only operators read.
 
 #[cfg(feature = "schedule")]
 mod cron;
@@ -34,12 +35,13 @@ use crate::redsync::Redsync;
 use crate::wait::{TryLimit, Wait};
 
 /// A job that runs once at each time of a schedule, or once in each period, over all machines: what
-/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return. Prefer a
-/// schedule.
+/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return.
+/// Prefer a schedule.
 ///
-/// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them does the
-/// work. The others wait until it is done, and then get `None`. If it crashes or fails, the next one does it.
-/// A service needs no cron: for a job with a schedule, `Once::repeat` is a loop that calls it at each time.
+/// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them
+/// does the work. The others wait until it is done, and then get `None`. If it crashes or fails,
+/// the next one does it. A service needs no cron: for a job with a schedule, `Once::repeat` is a
+/// loop that calls it at each time.
 ///
 /// ```
 /// # #[cfg(feature = "schedule")]
@@ -54,28 +56,30 @@ use crate::wait::{TryLimit, Wait};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **How long the others wait.** With a schedule, until its next time. With a period, for as long as the work
-/// takes. A duration as the [`wait`](Once::wait), of the job or of its client, replaces that. If you spawn a
-/// caller in each period, limit it to the period, so that callers do not pile up while the job fails.
+/// **How long the others wait.** With a schedule, until its next time. With a period, for as long
+/// as the work takes. A duration as the [`wait`](Once::wait), of the job or of its client, replaces
+/// that. If you spawn a caller in each period, limit it to the period, so that callers do not pile
+/// up while the job fails.
 ///
-/// **When a job with a period is due.** It is due one period after the caller of its last run arrived. No
-/// clock has to be right. All callers must use the same period: the shortest gap between two planned runs.
+/// **When a job with a period is due.** It is due one period after the caller of its last run
+/// arrived. No clock has to be right. All callers must use the same period: the shortest gap
+/// between two planned runs.
 ///
-/// A scheduler may call a little early: after a random delay, or on the day when clocks go forward. So that
-/// such a call is not skipped, a job that is called rarely is due sooner. For a daily job:
+/// A scheduler may call a little early: after a random delay, or on the day when clocks go forward.
+/// So that such a call is not skipped, a job that is called rarely is due sooner. For a daily job:
 ///
 /// | it is called | it is due again after |
 /// | --- | --- |
 /// | rarely, such as once a day | 16 hours, or two thirds of the period |
 /// | often, such as every hour | 24 hours |
 ///
-/// "Often" means that another call was skipped in the last 7 hours (precisely, 2/7 of the period). Calls in
-/// the first third of a period do not count. So a daily job that is called once a day runs every day, if
-/// random delays stay below eight hours.
+/// "Often" means that another call was skipped in the last 7 hours (precisely, 2/7 of the period).
+/// Calls in the first third of a period do not count. So a daily job that is called once a day runs
+/// every day, if random delays stay below eight hours.
 ///
-/// **At least once.** If a caller does the job and cannot record it, the next caller does it again. The job
-/// must allow that. With [`at_most_once`](Once::at_most_once), the job is recorded before it begins, and may
-/// not be done at all.
+/// **At least once.** If a caller does the job and cannot record it, the next caller does it again.
+/// The job must allow that. With [`at_most_once`](Once::at_most_once), the job is recorded before
+/// it begins, and may not be done at all.
 ///
 /// **In doubt.** Nodes that are new or have restarted may be unable to say whether the job has run.
 /// [`run_if_unknown`](Once::run_if_unknown) decides what happens then.
@@ -102,10 +106,11 @@ enum Cadence {
 
 /// # Jobs with a period
 impl Redsync {
-    /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000 days.
+    /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000
+    /// days.
     ///
-    /// The job runs under the lock of the same name. A wrong name or period is an error when the job first
-    /// begins.
+    /// The job runs under the lock of the same name. A wrong name or period is an error when the
+    /// job first begins.
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once::new(self.mutex(name), Cadence::Period(period))
     }
@@ -113,11 +118,11 @@ impl Redsync {
 
 /// # Running the job
 impl Once {
-    /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work returns `Ok`.
-    /// Returns `None` if the job has run.
+    /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work
+    /// returns `Ok`. Returns `None` if the job has run.
     ///
-    /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the event
-    /// `job failed` then reports it. To keep the error:
+    /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the
+    /// event `job failed` then reports it. To keep the error:
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -133,12 +138,13 @@ impl Once {
     ///
     /// The lock is released after failed work, too, so the next caller gets the turn at once.
     ///
-    /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does. The next
-    /// caller may then do the job again.
+    /// Returns the work's result even if the record or the release fails, as [`Mutex::run`] does.
+    /// The next caller may then do the job again.
     ///
     /// # Errors
     ///
-    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work completes.
+    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -147,7 +153,9 @@ impl Once {
         &self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(turn) = self.begin().await? else { return Ok(None) };
+        let Some(turn) = self.begin().await? else {
+            return Ok(None);
+        };
         let output = turn.run(work).await?;
         turn.end(output.is_ok()).await;
         Ok(Some(output))
@@ -157,24 +165,27 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work returns.
+    /// Those of [`begin`](Once::begin), and [`Error::Lost`] if the lock is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the caller has the turn, dropping the future does not stop `work`. The lock is released when it
-    /// returns. The job is then not recorded, so the next caller does it again.
+    /// Once the caller has the turn, dropping the future does not stop `work`. The lock is released
+    /// when it returns. The job is then not recorded, so the next caller does it again.
     pub async fn run_blocking<T: Send + 'static, E: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> Result<T, E> + Send + 'static,
     ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(Turn { guard, record }) = self.begin().await? else { return Ok(None) };
+        let Some(Turn { guard, record }) = self.begin().await? else {
+            return Ok(None);
+        };
         let (guard, output) = guard.run_on_thread(work).await?;
         Turn { guard, record }.end(output.is_ok()).await;
         Ok(Some(output))
     }
 
-    /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when the caller
-    /// arrived.
+    /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when
+    /// the caller arrived.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -192,15 +203,15 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the wait
-    ///   ended.
-    /// * [`Error::NoQuorum`] if too few nodes can say whether the job has run: they failed, or lost their
-    ///   data.
+    /// * As [`Mutex::lock`]. [`Error::Taken`] means that another caller was still at work when the
+    ///   wait ended.
+    /// * [`Error::NoQuorum`] if too few nodes can say whether the job has run: they failed, or lost
+    ///   their data.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be recorded
-    /// as done.
+    /// May be dropped at any point. With [`at_most_once`](Once::at_most_once), the job may then be
+    /// recorded as done.
     pub async fn begin(&self) -> Result<Option<Turn>, Error> {
         match self.call_and_lock().await? {
             Some((call, guard, limit)) => call.turn(guard, limit).await,
@@ -208,14 +219,25 @@ impl Once {
         }
     }
 
-    /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the caller's
-    /// limit.
+    /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the
+    /// caller's limit.
     async fn call_and_lock(&self) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
         let (clock, wait) = (&*self.mutex.redsync.engine.clock, &self.mutex.options.wait);
         let began = clock.now();
-        let Some(call) = self.call().await? else { return Ok(None) };
-        let next = call.job.time_until_next().filter(|_| wait.is_unbounded()).map(|left| clock.now() + left);
-        let guard = match until(clock, next, self.mutex.lock_with(self.lock().settings()?, Some(began))).await
+        let Some(call) = self.call().await? else {
+            return Ok(None);
+        };
+        let next = call
+            .job
+            .time_until_next()
+            .filter(|_| wait.is_unbounded())
+            .map(|left| clock.now() + left);
+        let guard = match until(
+            clock,
+            next,
+            self.mutex.lock_with(self.lock().settings()?, Some(began)),
+        )
+        .await
         {
             Some(guard) => guard?,
             None if call.is_done().await.unwrap_or(false) => return Ok(None),
@@ -223,7 +245,11 @@ impl Once {
             None => self.lock().wait(Wait::tries(1)).lock().await?,
         };
         // A caller that waits out the nodes' doubt may end a second after its limit.
-        let limit = if call.arrival.has_waited_out_doubt { TryLimit::None } else { wait.first_try(began) };
+        let limit = if call.arrival.has_waited_out_doubt {
+            TryLimit::None
+        } else {
+            wait.first_try(began)
+        };
         Ok(Some((call, guard, limit)))
     }
 }
@@ -240,10 +266,14 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
-        Ok(matches!(self.records()?.query(None).await?, JobStatus::Done(_)))
+        Ok(matches!(
+            self.records()?.query(None).await?,
+            JobStatus::Done(_)
+        ))
     }
 
-    /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes nothing.
+    /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes
+    /// nothing.
     ///
     /// # Errors
     ///
@@ -262,32 +292,40 @@ impl Once {
 
 /// # Job options
 impl Once {
-    /// Records the job before it begins. So it is not repeated, and after a crash it does not run at all.
-    /// Default: it is recorded after the work, and runs at least once.
+    /// Records the job before it begins. So it is not repeated, and after a crash it does not run
+    /// at all. Default: it is recorded after the work, and runs at least once.
     pub fn at_most_once(self) -> Self {
-        Self { at_most_once: true, ..self }
+        Self {
+            at_most_once: true,
+            ..self
+        }
     }
 
-    /// What to do if no majority of nodes can say whether the job has run, because they lost their data: run
-    /// it, or skip it.
+    /// What to do if no majority of nodes can say whether the job has run, because they lost their
+    /// data: run it, or skip it.
     ///
-    /// A job with a schedule is in doubt if the nodes started after its time, or less than five minutes
-    /// before it. By default it then runs, or with [`at_most_once`](Once::at_most_once) fails.
+    /// A job with a schedule is in doubt if the nodes started after its time, or less than five
+    /// minutes before it. By default it then runs, or with [`at_most_once`](Once::at_most_once)
+    /// fails.
     ///
-    /// With a period, the default is an error, for up to two thirds of a period. The doubt ends earlier if a
-    /// new period begins by the nodes' clocks. The job may then run again early. With
+    /// With a period, the default is an error, for up to two thirds of a period. The doubt ends
+    /// earlier if a new period begins by the nodes' clocks. The job may then run again early. With
     /// [`at_most_once`](Once::at_most_once), it does not end earlier.
     ///
-    /// A node that restarted and still has the record of an earlier run counts as having kept its data. That
-    /// is not enough for [`at_most_once`](Once::at_most_once), because its last writes may be missing.
+    /// A node that restarted and still has the record of an earlier run counts as having kept its
+    /// data. That is not enough for [`at_most_once`](Once::at_most_once), because its last writes
+    /// may be missing.
     pub fn run_if_unknown(self, runs: bool) -> Self {
-        Self { runs_if_unknown: Some(runs), ..self }
+        Self {
+            runs_if_unknown: Some(runs),
+            ..self
+        }
     }
 
     /// The same job with `options` in place of all options of its lock.
     ///
-    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that skips the
-    /// job would hold the lock.
+    /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that
+    /// skips the job would hold the lock.
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(options);
         self
@@ -298,13 +336,13 @@ option_methods!([] Once, mutex.options);
 
 /// # For a caller that takes the job's lock itself
 impl Once {
-    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself. Returns
-    /// `None` if the job has run.
+    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself.
+    /// Returns `None` if the job has run.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting for the
-    /// lock cannot help, or if they have not answered at the limit of the wait.
+    /// [`Error::InvalidOption`], and [`Error::NoQuorum`] if the nodes lost their data and waiting
+    /// for the lock cannot help, or if they have not answered at the limit of the wait.
     ///
     /// # Cancel safety
     ///
@@ -312,21 +350,36 @@ impl Once {
     pub async fn call(&self) -> Result<Option<JobCall>, Error> {
         let job = self.for_this_call()?;
         let records = job.records()?;
-        let mut arrival =
-            Arrival { at: records.engine.begin_call()?, is_called: None, has_waited_out_doubt: false };
+        let mut arrival = Arrival {
+            at: records.engine.begin_call()?,
+            is_called: None,
+            has_waited_out_doubt: false,
+        };
         let mut queried = records.query_once(None).await;
-        if let Err(Undecided { error, early_by: Some(early_by), .. }) = queried {
+        if let Err(Undecided {
+            error,
+            early_by: Some(early_by),
+            ..
+        }) = queried
+        {
             records.wait_for_clocks(early_by).await.ok_or(error)?;
             queried = records.query_once(None).await;
         }
-        if let Err(Undecided { wait: Some(wait), .. }) = queried {
+        if let Err(Undecided {
+            wait: Some(wait), ..
+        }) = queried
+        {
             if let Some(end) = records.end_of_doubt(wait) {
                 // Treats the caller as arriving at the moment when the nodes can decide.
                 (arrival.at, arrival.has_waited_out_doubt) = (end, true);
             } else if records.in_time(self.is_idle(&records)).await == Some(true) {
                 // A holder may have recorded a run and released the lock since the first query.
                 queried = match records.query_once(None).await {
-                    Err(Undecided { error, wait: Some(_), .. }) => return Err(error),
+                    Err(Undecided {
+                        error,
+                        wait: Some(_),
+                        ..
+                    }) => return Err(error),
                     queried => queried,
                 };
             }
@@ -337,15 +390,23 @@ impl Once {
             Ok(status) => {
                 // If this fails, the job may be due early.
                 records.in_time(records.record_call(&status)).await;
-                let Some(due) = records.if_due(&status) else { return Ok(None) };
+                let Some(due) = records.if_due(&status) else {
+                    return Ok(None);
+                };
                 (came_in, arrival.is_called) = (Some(due.time), Some(due.is_called));
             }
-            Err(Undecided { error, .. }) if records.engine.time_until(records.limit.end()).is_zero() => {
+            Err(Undecided { error, .. })
+                if records.engine.time_until(records.limit.end()).is_zero() =>
+            {
                 return Err(error);
             }
             Err(_) => {}
         }
-        Ok(Some(JobCall { job, arrival, came_in }))
+        Ok(Some(JobCall {
+            job,
+            arrival,
+            came_in,
+        }))
     }
 
     /// True if the job's lock is free, so that no holder is about to record a run.
@@ -354,11 +415,11 @@ impl Once {
         inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
     }
 
-    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has run. It
-    /// takes no lock.
+    /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has
+    /// run. It takes no lock.
     ///
-    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done) checks
-    /// without that effect.
+    /// This counts as a call of the job, which affects when it is due. [`is_done`](Once::is_done)
+    /// checks without that effect.
     ///
     /// # Errors
     ///
@@ -372,16 +433,21 @@ impl Once {
         let status = records.query(None).await?;
         // If this fails, the job may be due early.
         records.in_time(records.record_call(&status)).await;
-        Ok(if let JobStatus::Due(due) = status { Some(due.time) } else { None })
+        Ok(if let JobStatus::Due(due) = status {
+            Some(due.time)
+        } else {
+            None
+        })
     }
 
-    /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is released
-    /// if the job has run.
+    /// As [`begin`](Once::begin), under the job's lock, which the caller already holds. The lock is
+    /// released if the job has run.
     ///
-    /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as `came_in`.
-    /// If it returns `None`, the job has run, and the caller needs no lock. After an error, `came_in` is
-    /// `None`. A caller that waited for the lock gets no turn if the job was not due when it began to wait.
-    /// Prefer [`call`](Once::call), which also refuses at once if waiting cannot help.
+    /// Call [`scheduled`](Once::scheduled) before you wait for the lock, and pass its result on as
+    /// `came_in`. If it returns `None`, the job has run, and the caller needs no lock. After an
+    /// error, `came_in` is `None`. A caller that waited for the lock gets no turn if the job was
+    /// not due when it began to wait. Prefer [`call`](Once::call), which also refuses at once if
+    /// waiting cannot help.
     ///
     /// # Errors
     ///
@@ -390,17 +456,38 @@ impl Once {
     /// # Cancel safety
     ///
     /// As [`begin`](Once::begin).
-    pub async fn begin_under(&self, guard: Guard, came_in: Option<Duration>) -> Result<Option<Turn>, Error> {
-        let arrival = Arrival { at: guard.requested_at, is_called: None, has_waited_out_doubt: false };
-        let waited = self.mutex.redsync.engine.clock.now().saturating_since(arrival.at);
-        let job = self.for_call_at(came_in.unwrap_or_else(|| self.wall_clock().saturating_sub(waited)))?;
+    pub async fn begin_under(
+        &self,
+        guard: Guard,
+        came_in: Option<Duration>,
+    ) -> Result<Option<Turn>, Error> {
+        let arrival = Arrival {
+            at: guard.requested_at,
+            is_called: None,
+            has_waited_out_doubt: false,
+        };
+        let waited = self
+            .mutex
+            .redsync
+            .engine
+            .clock
+            .now()
+            .saturating_since(arrival.at);
+        let job =
+            self.for_call_at(came_in.unwrap_or_else(|| self.wall_clock().saturating_sub(waited)))?;
         job.turn(guard, came_in, arrival, TryLimit::None).await
     }
 }
 
 impl Once {
     fn new(mutex: Mutex, cadence: Cadence) -> Self {
-        Self { mutex, cadence, at_most_once: false, runs_if_unknown: None, schedule_text: Arc::default() }
+        Self {
+            mutex,
+            cadence,
+            at_most_once: false,
+            runs_if_unknown: None,
+            schedule_text: Arc::default(),
+        }
     }
 
     async fn turn(
@@ -421,46 +508,61 @@ impl Once {
             let _ = guard.unlock().await;
             return Ok(None);
         };
-        // A run counts from the caller's arrival, not from its turn. Otherwise a late start could make the
-        // next period skip its run.
+        // A run counts from the caller's arrival, not from its turn. Otherwise a late start could
+        // make the next period skip its run.
         let began = arrival.at.min(records.engine.clock.now());
         let log = self.note_start(&records, &guard).await;
         if self.at_most_once {
             records.write(began).await?;
         }
-        // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock. Otherwise another
-        // caller may have run it.
+        // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock.
+        // Otherwise another caller may have run it.
         guard.lost().check()?;
         let recorded_until = self.at_most_once.then(|| match records.rule {
             Rule::Period(period) => began + period.length(),
             Rule::Time(_) => began + Duration::MAX,
         });
         let scheduled = came_in.unwrap_or(due.time);
-        let guess = due.guess.or(arrival.has_waited_out_doubt.then_some(Guess::Waited));
+        let guess = due
+            .guess
+            .or(arrival.has_waited_out_doubt.then_some(Guess::Waited));
         if guess.is_some() {
             events::job_in_doubt(&records.job, true);
         }
         Ok(Some(Turn {
             guard,
-            record: PendingRecord { records, began, scheduled, guess, recorded_until, log },
+            record: PendingRecord {
+                records,
+                began,
+                scheduled,
+                guess,
+                recorded_until,
+                log,
+            },
         }))
     }
 
-    /// Notes the start of an attempt under `guard`, and returns its log. `None` for a job with a period.
+    /// Notes the start of an attempt under `guard`, and returns its log. `None` for a job with a
+    /// period.
     async fn note_start(&self, records: &RunRecords, guard: &Guard) -> Option<AttemptLog> {
-        let Rule::Time(time) = records.rule else { return None };
+        let Rule::Time(time) = records.rule else {
+            return None;
+        };
         let log = AttemptLog::new(records, time, &guard.state.config.claim.token);
 
         if self.at_most_once {
-            // The record comes next, and alone it would look like a success. A slow note must leave most of the
-            // lock's validity to the record and the work.
+            // The record comes next, and alone it would look like a success. A slow note must leave
+            // most of the lock's validity to the record and the work.
             let clock = &*records.engine.clock;
             let deadline = clock.now() + guard.remaining() / 4;
             until(clock, Some(deadline), log.started(&self.schedule_text)).await;
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);
-            records.engine.tasks.run(async move { log.started(&schedule).await });
+            records
+                .engine
+                .tasks
+                .run(async move { log.started(&schedule).await });
         }
         Some(log)
     }
@@ -481,8 +583,8 @@ impl Once {
         )
     }
 
-    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For the
-    /// command.
+    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For
+    /// the command.
     ///
     /// # Errors
     ///
@@ -492,24 +594,32 @@ impl Once {
         self.for_call_at(self.wall_clock())
     }
 
-    /// For the result of [`for_this_call`](Self::for_this_call): how long until the next scheduled time.
+    /// For the result of [`for_this_call`](Self::for_this_call): how long until the next scheduled
+    /// time.
     #[doc(hidden)]
     pub fn time_until_next(&self) -> Option<Duration> {
-        let Cadence::Time(time) = self.cadence else { return None };
+        let Cadence::Time(time) = self.cadence else {
+            return None;
+        };
         Some(Duration::from_secs(time.until).saturating_sub(self.wall_clock()))
     }
 
     /// For the result of [`for_this_call`](Self::for_this_call): its scheduled time.
     #[doc(hidden)]
     pub const fn time_of_call(&self) -> Option<Duration> {
-        let Cadence::Time(time) = &self.cadence else { return None };
+        let Cadence::Time(time) = &self.cadence else {
+            return None;
+        };
         Some(Duration::from_secs(time.time))
     }
 
     fn for_call_at(&self, now: Duration) -> Result<Self, Error> {
         Ok(match self.rule_at(now)? {
             Rule::Period(_) => self.clone(),
-            Rule::Time(time) => Self { cadence: Cadence::Time(time), ..self.clone() },
+            Rule::Time(time) => Self {
+                cadence: Cadence::Time(time),
+                ..self.clone()
+            },
         })
     }
 
@@ -531,9 +641,11 @@ impl Once {
     }
 }
 
-/// A call of a job that may be due: what [`Once::call`] returns. It remembers when the caller arrived.
+/// A call of a job that may be due: what [`Once::call`] returns. It remembers when the caller
+/// arrived.
 ///
-/// Only a caller that takes the job's lock itself needs it. Others use [`Once::run`] or [`Once::begin`].
+/// Only a caller that takes the job's lock itself needs it. Others use [`Once::run`] or
+/// [`Once::begin`].
 #[derive(Debug)]
 #[must_use = "a call does nothing until it begins"]
 pub struct JobCall {
@@ -543,8 +655,8 @@ pub struct JobCall {
 }
 
 impl JobCall {
-    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the lock, if
-    /// the job has run meanwhile.
+    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the
+    /// lock, if the job has run meanwhile.
     ///
     /// # Errors
     ///
@@ -558,10 +670,13 @@ impl JobCall {
     }
 
     async fn turn(self, guard: Guard, limit: TryLimit) -> Result<Option<Turn>, Error> {
-        self.job.turn(guard, self.came_in, self.arrival, limit).await
+        self.job
+            .turn(guard, self.came_in, self.arrival, limit)
+            .await
     }
 
-    /// True if a run is recorded that makes this call needless. It takes no lock, and changes nothing.
+    /// True if a run is recorded that makes this call needless. It takes no lock, and changes
+    /// nothing.
     ///
     /// # Errors
     ///
@@ -572,20 +687,28 @@ impl JobCall {
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
         let queried = self.job.records()?.query_once(Some(self.arrival)).await;
-        Ok(matches!(queried.map_err(|undecided| undecided.error)?, JobStatus::Done(_)))
+        Ok(matches!(
+            queried.map_err(|undecided| undecided.error)?,
+            JobStatus::Done(_)
+        ))
     }
 
-    /// A copy, for a query on another thread. The type is not `Clone`, because a call may begin only once.
+    /// A copy, for a query on another thread. The type is not `Clone`, because a call may begin
+    /// only once.
     #[cfg(feature = "blocking")]
     pub(crate) fn copy(&self) -> Self {
-        Self { job: self.job.clone(), arrival: self.arrival, came_in: self.came_in }
+        Self {
+            job: self.job.clone(),
+            arrival: self.arrival,
+            came_in: self.came_in,
+        }
     }
 }
 
 /// The right to do one run of a job: what [`Once::begin`] returns.
 ///
-/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done, and the
-/// next caller gets the turn. For a job with a schedule, operators then see a
+/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done,
+/// and the next caller gets the turn. For a job with a schedule, operators then see a
 /// [crash](crate::inspect::JobOutcome::Crashed), so also finish a turn that runs at most once.
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller"]
@@ -606,17 +729,20 @@ impl Turn {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        self.guard.run(work).await.inspect_err(|lost| self.record.note_loss(&self.guard, lost))
+        self.guard
+            .run(work)
+            .await
+            .inspect_err(|lost| self.record.note_loss(&self.guard, lost))
     }
 
     /// Records that the job has run, and releases the lock.
     ///
     /// # Errors
     ///
-    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The next caller
-    ///   may do it again.
-    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller may have
-    ///   done it too.
+    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The
+    ///   next caller may do it again.
+    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller
+    ///   may have done it too.
     ///
     /// # Cancel safety
     ///
@@ -629,12 +755,15 @@ impl Turn {
         released
     }
 
-    /// The reason in the note of work that returned an error. The error's own text may contain secrets.
+    /// The reason in the note of work that returned an error. The error's own text may contain
+    /// secrets.
     const ERROR: &str = "it returned an error";
 
     /// Releases the lock after work that has failed.
     async fn fail(self, reason: &str) -> Result<(), Error> {
-        let Some(log) = &self.record.log else { return self.guard.unlock().await };
+        let Some(log) = &self.record.log else {
+            return self.guard.unlock().await;
+        };
         let (released, ()) = tokio::join!(self.guard.unlock(), log.failed(None, reason));
         released
     }
@@ -645,8 +774,8 @@ impl Turn {
         self.record.log.take()
     }
 
-    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets the
-    /// work's result in any case.
+    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets
+    /// the work's result in any case.
     pub(crate) async fn end(self, has_succeeded: bool) {
         let ended = if has_succeeded {
             self.finish().await
@@ -660,19 +789,22 @@ impl Turn {
 
 /// # About this run
 impl Turn {
-    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the run's id.
+    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the
+    /// run's id.
     ///
-    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A caller that is
-    /// slightly early, by up to 1/11 of the period, gets the next multiple instead. So for an hourly job,
-    /// each arrival from 09:55 to 10:54 gives 10:00.
+    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A
+    /// caller that is slightly early, by up to 1/11 of the period, gets the next multiple instead.
+    /// So for an hourly job, each arrival from 09:55 to 10:54 gives 10:00.
     ///
-    /// It is the same for all callers that arrive together. Two runs may have the same time, as on the day
-    /// when clocks go forward. The [fence](crate::Mutex::fenced) of the lock distinguishes them.
+    /// It is the same for all callers that arrive together. Two runs may have the same time, as on
+    /// the day when clocks go forward. The [fence](crate::Mutex::fenced) of the lock distinguishes
+    /// them.
     pub fn scheduled(&self) -> Duration {
         self.record.scheduled
     }
 
-    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it is due.
+    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it
+    /// is due.
     pub const fn guess(&self) -> Option<Guess> {
         self.record.guess
     }
@@ -690,11 +822,11 @@ impl Turn {
         self.guard
     }
 
-    /// Takes the turn apart: its lock, and a future that records the job as done. So the lock can move into
-    /// [`Guards`](crate::Guards), for example.
+    /// Takes the turn apart: its lock, and a future that records the job as done. So the lock can
+    /// move into [`Guards`](crate::Guards), for example.
     ///
-    /// Await the future after the work and before you release the lock. It has the errors and the cancel
-    /// safety of [`finish`](Turn::finish). If you drop it, nothing is recorded.
+    /// Await the future after the work and before you release the lock. It has the errors and the
+    /// cancel safety of [`finish`](Turn::finish). If you drop it, nothing is recorded.
     pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
         let Self { guard, record } = self;
         (guard, record.write_and_note())
@@ -718,19 +850,23 @@ pub(crate) struct PendingRecord {
     began: Instant,
     pub(crate) scheduled: Duration,
     pub(crate) guess: Option<Guess>,
-    /// With `at_most_once`: until when the record that was written before the work keeps the job from being
-    /// due.
+    /// With `at_most_once`: until when the record that was written before the work keeps the job
+    /// from being due.
     recorded_until: Option<Instant>,
     log: Option<AttemptLog>,
 }
 
 impl PendingRecord {
-    /// As [`write`](Self::write), for a caller that releases the lock itself. Notes the success in the background.
+    /// As [`write`](Self::write), for a caller that releases the lock itself. Notes the success in
+    /// the background.
     pub(crate) async fn write_and_note(self) -> Result<(), Error> {
         self.write().await?;
 
         if let Some(log) = self.log {
-            self.records.engine.tasks.run(async move { log.succeeded().await });
+            self.records
+                .engine
+                .tasks
+                .run(async move { log.succeeded().await });
         }
         Ok(())
     }
@@ -745,7 +881,10 @@ impl PendingRecord {
     pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
         let Some(log) = self.log.clone() else { return };
         let reason = format!("its lock was lost: {}", guard.state.reason_for(lost).text());
-        self.records.engine.tasks.run(async move { log.failed(None, &reason).await });
+        self.records
+            .engine
+            .tasks
+            .run(async move { log.failed(None, &reason).await });
     }
 
     /// Records the job after the work.

@@ -10,8 +10,8 @@ use crate::protocol::Fence;
 
 /// # Running work under the locks
 impl LockAll {
-    /// Acquires all locks as [`lock`](LockAll::lock) does, [runs](Guards::run) `work` under them, and
-    /// releases them. Returns the work's result even if the release fails, as
+    /// Acquires all locks as [`lock`](LockAll::lock) does, [runs](Guards::run) `work` under them,
+    /// and releases them. Returns the work's result even if the release fails, as
     /// [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
@@ -25,7 +25,8 @@ impl LockAll {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work completes.
+    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -34,19 +35,21 @@ impl LockAll {
         self.lock().await?.run_and_release(work).await
     }
 
-    /// As [`run`](LockAll::run) if all locks are free. If one is taken, returns `None` at once, and `work`
-    /// does not begin.
+    /// As [`run`](LockAll::run) if all locks are free. If one is taken, returns `None` at once, and
+    /// `work` does not begin.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work
-    /// completes.
+    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
     /// As [`run`](LockAll::run).
     pub async fn try_run<W: Future>(&self, work: W) -> Result<Option<W::Output>, Error> {
-        let Some(guards) = self.try_lock().await? else { return Ok(None) };
+        let Some(guards) = self.try_lock().await? else {
+            return Ok(None);
+        };
         guards.run_and_release(work).await.map(Some)
     }
 
@@ -55,12 +58,13 @@ impl LockAll {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work returns.
+    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it
-    /// returns.
+    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are
+    /// released when it returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignals) -> T + Send + 'static,
@@ -71,7 +75,8 @@ impl LockAll {
 
 /// # Running work with fences
 impl LockAll<Fence> {
-    /// As `run` of locks without fences, but passes the work the fence of each lock, by the lock's name.
+    /// As `run` of locks without fences, but passes the work the fence of each lock, by the lock's
+    /// name.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -89,7 +94,8 @@ impl LockAll<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work completes.
+    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work
+    /// completes.
     ///
     /// # Cancel safety
     ///
@@ -100,15 +106,18 @@ impl LockAll<Fence> {
     ) -> Result<W::Output, Error> {
         let guards = self.lock().await?;
         let fences = guards.fences();
-        guards.run_and_release(async move { work(fences).await }).await
+        guards
+            .run_and_release(async move { work(fences).await })
+            .await
     }
 
-    /// As `try_run` of locks without fences, but passes the work the fence of each lock, by the lock's name.
+    /// As `try_run` of locks without fences, but passes the work the fence of each lock, by the
+    /// lock's name.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the work
-    /// completes.
+    /// Those of [`try_lock`](LockAll::try_lock), and [`Error::Lost`] if a lock is lost before the
+    /// work completes.
     ///
     /// # Cancel safety
     ///
@@ -117,36 +126,44 @@ impl LockAll<Fence> {
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>) -> W,
     ) -> Result<Option<W::Output>, Error> {
-        let Some(guards) = self.try_lock().await? else { return Ok(None) };
+        let Some(guards) = self.try_lock().await? else {
+            return Ok(None);
+        };
         let fences = guards.fences();
-        guards.run_and_release(async move { work(fences).await }).await.map(Some)
+        guards
+            .run_and_release(async move { work(fences).await })
+            .await
+            .map(Some)
     }
 
-    /// As `run_blocking` of locks without fences, but also passes the work the fence of each lock, by the
-    /// lock's name.
+    /// As `run_blocking` of locks without fences, but also passes the work the fence of each lock,
+    /// by the lock's name.
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work returns.
+    /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work
+    /// returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are released when it
-    /// returns.
+    /// Once the locks are acquired, dropping the future does not stop `work`. The locks are
+    /// released when it returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let guards = self.lock().await?;
         let fences = guards.fences();
-        guards.run_on_thread_and_release(move |lost| work(fences, lost)).await
+        guards
+            .run_on_thread_and_release(move |lost| work(fences, lost))
+            .await
     }
 }
 
 /// # Running work in a slot
 impl Semaphore {
-    /// Waits for a permit, [runs](Permit::run) `work` under it, and releases it. Returns the work's result
-    /// even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
+    /// Waits for a permit, [runs](Permit::run) `work` under it, and releases it. Returns the work's
+    /// result even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -159,29 +176,35 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
-    /// completes.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
+    /// the work completes.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future drops `work`, and releases the permit.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
-        self.acquire().await?.into_guards().run_and_release(work).await
+        self.acquire()
+            .await?
+            .into_guards()
+            .run_and_release(work)
+            .await
     }
 
-    /// As [`run`](Semaphore::run) if a slot is free. If all are taken, returns `None` at once, and `work`
-    /// does not begin.
+    /// As [`run`](Semaphore::run) if a slot is free. If all are taken, returns `None` at once, and
+    /// `work` does not begin.
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the
-    /// work completes.
+    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost
+    /// before the work completes.
     ///
     /// # Cancel safety
     ///
     /// As [`run`](Semaphore::run).
     pub async fn try_run<W: Future>(&self, work: W) -> Result<Option<W::Output>, Error> {
-        let Some(permit) = self.try_acquire().await? else { return Ok(None) };
+        let Some(permit) = self.try_acquire().await? else {
+            return Ok(None);
+        };
         permit.into_guards().run_and_release(work).await.map(Some)
     }
 
@@ -190,18 +213,22 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
-    /// returns.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
+    /// the work returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it
-    /// returns.
+    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is
+    /// released when it returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignals) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.acquire().await?.into_guards().run_on_thread_and_release(work).await
+        self.acquire()
+            .await?
+            .into_guards()
+            .run_on_thread_and_release(work)
+            .await
     }
 }
 
@@ -212,23 +239,29 @@ impl Semaphore<Fence> {
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
-    /// completes.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
+    /// the work completes.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future drops the work, and releases the permit.
-    pub async fn run<W: Future>(&self, work: impl FnOnce(u32, Fence) -> W) -> Result<W::Output, Error> {
+    pub async fn run<W: Future>(
+        &self,
+        work: impl FnOnce(u32, Fence) -> W,
+    ) -> Result<W::Output, Error> {
         let (slot, fence, guards) = self.acquire().await?.into_parts()?;
-        guards.run_and_release(async move { work(slot, fence).await }).await
+        guards
+            .run_and_release(async move { work(slot, fence).await })
+            .await
     }
 
-    /// As `try_run` of a semaphore without fences, but passes the work its slot and that slot's fence.
+    /// As `try_run` of a semaphore without fences, but passes the work its slot and that slot's
+    /// fence.
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost before the
-    /// work completes.
+    /// Those of [`try_acquire`](Semaphore::try_acquire), and [`Error::Lost`] if the permit is lost
+    /// before the work completes.
     ///
     /// # Cancel safety
     ///
@@ -237,35 +270,46 @@ impl Semaphore<Fence> {
         &self,
         work: impl FnOnce(u32, Fence) -> W,
     ) -> Result<Option<W::Output>, Error> {
-        let Some(permit) = self.try_acquire().await? else { return Ok(None) };
+        let Some(permit) = self.try_acquire().await? else {
+            return Ok(None);
+        };
         let (slot, fence, guards) = permit.into_parts()?;
-        guards.run_and_release(async move { work(slot, fence).await }).await.map(Some)
+        guards
+            .run_and_release(async move { work(slot, fence).await })
+            .await
+            .map(Some)
     }
 
-    /// As `run_blocking` of a semaphore without fences, but also passes the work its slot and that slot's
-    /// fence.
+    /// As `run_blocking` of a semaphore without fences, but also passes the work its slot and that
+    /// slot's fence.
     ///
     /// # Errors
     ///
-    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before the work
-    /// returns.
+    /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
+    /// the work returns.
     ///
     /// # Cancel safety
     ///
-    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is released when it
-    /// returns.
+    /// Once the permit is acquired, dropping the future does not stop `work`. The permit is
+    /// released when it returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(u32, Fence, &LostSignals) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let (slot, fence, guards) = self.acquire().await?.into_parts()?;
-        guards.run_on_thread_and_release(move |lost| work(slot, fence, lost)).await
+        guards
+            .run_on_thread_and_release(move |lost| work(slot, fence, lost))
+            .await
     }
 }
 
 impl Permit<Fence> {
     /// Takes a permit of one slot apart.
     fn into_parts(self) -> Result<(u32, Fence, Guards<Fence>), Error> {
-        Ok((self.slot(), self.guards().first_fence()?, self.into_guards()))
+        Ok((
+            self.slot(),
+            self.guards().first_fence()?,
+            self.into_guards(),
+        ))
     }
 }

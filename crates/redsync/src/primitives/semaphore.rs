@@ -1,10 +1,10 @@
 //! A semaphore: up to k callers at a time.
 //!
-//! Each permit is a *slot*, an exclusive lock of its own. So ordinary guards handle renewal, loss and
-//! release.
+//! Each permit is a *slot*, an exclusive lock of its own. So ordinary guards handle renewal, loss
+//! and release.
 //!
-//! This file has the public types. `acquire` gets free slots for a caller, and `capacity` makes all callers
-//! agree on the number of slots.
+//! This file has the public types. `acquire` gets free slots for a caller, and `capacity` makes all
+//! callers agree on the number of slots.
 
 mod acquire;
 mod capacity;
@@ -22,8 +22,8 @@ use crate::primitives::guards::Guards;
 use crate::protocol::{Fence, Slots};
 use crate::redsync::Redsync;
 
-/// A semaphore by name: what [`Redsync::semaphore`](crate::Redsync::semaphore) returns. It lets one caller
-/// work for each of its slots.
+/// A semaphore by name: what [`Redsync::semaphore`](crate::Redsync::semaphore) returns. It lets one
+/// caller work for each of its slots.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -34,29 +34,31 @@ use crate::redsync::Redsync;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **A semaphore does not serialise anything.** It limits the load on something that several callers may use
-/// at once, such as a slow service or a licence for three seats. To protect data, use a [`Mutex`].
+/// **A semaphore does not serialise anything.** It limits the load on something that several
+/// callers may use at once, such as a slow service or a licence for three seats. To protect data,
+/// use a [`Mutex`].
 ///
-/// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers have the same one at a time.
-/// A permit [has a number](Permit::slot), from 0 on: use it to choose a port, a directory or an account. A
-/// waiter enters the queue of every slot, so it costs the nodes one request for each slot.
+/// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers have the same one
+/// at a time. A permit [has a number](Permit::slot), from 0 on: use it to choose a port, a
+/// directory or an account. A waiter enters the queue of every slot, so it costs the nodes one
+/// request for each slot.
 ///
-/// **The same number everywhere.** All callers must give the same number of slots. The nodes keep it for as
-/// long as there are permits, and for one expiry more. Until then, a caller with another number gets an
-/// [`Error::InvalidOption`] that names both numbers.
+/// **The same number everywhere.** All callers must give the same number of slots. The nodes keep
+/// it for as long as there are permits, and for one expiry more. Until then, a caller with another
+/// number gets an [`Error::InvalidOption`] that names both numbers.
 ///
-/// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps those behind
-/// it waiting. Waiters are admitted one at a time, in about two round trips each. So a semaphore is for work
-/// that takes longer than that.
+/// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
+/// those behind it waiting. Waiters are admitted one at a time, in about two round trips each. So a
+/// semaphore is for work that takes longer than that.
 ///
-/// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free slots may
-/// stay unused for up to 3 s, or for the expiry if that is shorter.
+/// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free
+/// slots may stay unused for up to 3 s, or for the expiry if that is shorter.
 ///
-/// **Options** are those of a [`Mutex`]. Give [`wait`](Semaphore::wait) a duration: a semaphore does not
-/// support polling.
+/// **Options** are those of a [`Mutex`]. Give [`wait`](Semaphore::wait) a duration: a semaphore
+/// does not support polling.
 ///
-/// **The name.** A caller that waits holds the lock of the semaphore's name. Do not use that name for a
-/// [`Mutex`].
+/// **The name.** A caller that waits holds the lock of the semaphore's name. Do not use that name
+/// for a [`Mutex`].
 #[derive(Clone, Debug)]
 pub struct Semaphore<F = ()> {
     /// The lock of the semaphore's own name, with the options for its slots.
@@ -68,31 +70,37 @@ pub struct Semaphore<F = ()> {
 
 /// # Semaphores
 impl Redsync {
-    /// The semaphore called `name`, with 1 to 256 `slots`: the number of callers that can work at a time. The
-    /// name is as in [`mutex`](Redsync::mutex).
+    /// The semaphore called `name`, with 1 to 256 `slots`: the number of callers that can work at a
+    /// time. The name is as in [`mutex`](Redsync::mutex).
     ///
     /// This sends no request. A wrong name or number is an error when a permit is first acquired.
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
-        Semaphore { mutex: self.mutex(name), slots, caller: None }
+        Semaphore {
+            mutex: self.mutex(name),
+            slots,
+            caller: None,
+        }
     }
 }
 
 /// # Getting a permit
 impl<F: MaybeFence> Semaphore<F> {
-    /// Waits for a permit. If all slots are free, this takes one round trip, and up to three if some are
-    /// taken.
+    /// Waits for a permit. If all slots are free, this takes one round trip, and up to three if
+    /// some are taken.
     ///
-    /// A caller that has all permits itself waits for ever, unless [`wait`](Semaphore::wait) sets a limit.
+    /// A caller that has all permits itself waits for ever, unless [`wait`](Semaphore::wait) sets a
+    /// limit.
     ///
     /// # Errors
     ///
     /// * As [`Mutex::lock`]. [`Error::Taken`] means that no slot became free before the limit.
-    /// * [`Error::InvalidOption`] also if other callers use the semaphore with another number of slots.
+    /// * [`Error::InvalidOption`] also if other callers use the semaphore with another number of
+    ///   slots.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queues, and releases what the nodes have
-    /// granted.
+    /// May be dropped at any point. The background then leaves the queues, and releases what the
+    /// nodes have granted.
     pub async fn acquire(&self) -> Result<Permit<F>, Error> {
         self.acquire_many(1).await
     }
@@ -102,7 +110,8 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// # Errors
     ///
-    /// [`Error::Taken`] if all slots are taken, and those of [`try_acquire`](Semaphore::try_acquire).
+    /// [`Error::Taken`] if all slots are taken, and those of
+    /// [`try_acquire`](Semaphore::try_acquire).
     ///
     /// # Cancel safety
     ///
@@ -127,13 +136,13 @@ impl<F: MaybeFence> Semaphore<F> {
         self.try_acquire_many(1).await
     }
 
-    /// Waits for `permits` permits, all or none, in one [`Permit`]. Later callers wait until this one has
-    /// them.
+    /// Waits for `permits` permits, all or none, in one [`Permit`]. Later callers wait until this
+    /// one has them.
     ///
     /// # Errors
     ///
-    /// As [`acquire`](Semaphore::acquire), and [`Error::InvalidOption`] for 0 permits, or for more than there
-    /// are slots.
+    /// As [`acquire`](Semaphore::acquire), and [`Error::InvalidOption`] for 0 permits, or for more
+    /// than there are slots.
     ///
     /// # Cancel safety
     ///
@@ -142,7 +151,8 @@ impl<F: MaybeFence> Semaphore<F> {
         Permit::of(self.begin(permits)?.acquire().await?)
     }
 
-    /// Acquires `permits` permits if that many slots are free, without waiting. Returns `None` if not.
+    /// Acquires `permits` permits if that many slots are free, without waiting. Returns `None` if
+    /// not.
     ///
     /// # Errors
     ///
@@ -196,7 +206,10 @@ impl<F: MaybeFence> Semaphore<F> {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn taken_permits(&self) -> Result<u32, Error> {
         let name = self.mutex.settings_without_lease()?.name;
-        self.mutex.redsync.count_taken_slots(&name, Slots::new(self.slots)?).await
+        self.mutex
+            .redsync
+            .count_taken_slots(&name, Slots::new(self.slots)?)
+            .await
     }
 }
 
@@ -204,12 +217,21 @@ impl<F: MaybeFence> Semaphore<F> {
 impl Semaphore {
     /// The same semaphore, with a [`Fence`] for each slot that a permit has; see [`Mutex::fenced`].
     ///
-    /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about each other.
-    /// So a resource must compare them for each slot, by the pair of [slot](Permit::slot) and fence. It can
-    /// then reject a late write of a former holder of that slot.
+    /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about
+    /// each other. So a resource must compare them for each slot, by the pair of
+    /// [slot](Permit::slot) and fence. It can then reject a late write of a former holder of that
+    /// slot.
     pub fn fenced(self) -> Semaphore<Fence> {
-        let Self { mutex, slots, caller } = self;
-        Semaphore { mutex: mutex.fenced(), slots, caller }
+        let Self {
+            mutex,
+            slots,
+            caller,
+        } = self;
+        Semaphore {
+            mutex: mutex.fenced(),
+            slots,
+            caller,
+        }
     }
 }
 
@@ -220,7 +242,10 @@ impl<F: MaybeFence> Semaphore<F> {
     /// The same semaphore with `options` in place of all its options.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
-        Self { mutex: self.mutex.with(options), ..self }
+        Self {
+            mutex: self.mutex.with(options),
+            ..self
+        }
     }
 }
 
@@ -228,7 +253,10 @@ impl<F: MaybeFence> Semaphore<F> {
     /// The same semaphore, for a `caller` that waits outside of the task that acquires the permit.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_caller(self, caller: Caller) -> Self {
-        Self { caller: Some(caller), ..self }
+        Self {
+            caller: Some(caller),
+            ..self
+        }
     }
 
     fn begin(&self, permits: u32) -> Result<PermitAcquisition, Error> {
@@ -238,8 +266,8 @@ impl<F: MaybeFence> Semaphore<F> {
 
 /// One or more slots of a [`Semaphore`], held by one caller. It renews itself until it is dropped.
 ///
-/// If it is lost, another caller may have the slot. [`guards`](Permit::guards) shows when that happens, and
-/// [`run`](Permit::run) stops the work in time.
+/// If it is lost, another caller may have the slot. [`guards`](Permit::guards) shows when that
+/// happens, and [`run`](Permit::run) stops the work in time.
 #[derive(Debug)]
 #[must_use = "a permit that is dropped ends"]
 pub struct Permit<F = ()> {
@@ -249,13 +277,16 @@ pub struct Permit<F = ()> {
 
 impl<F: MaybeFence> Permit<F> {
     fn of(held: Guards) -> Result<Self, Error> {
-        Ok(Self { guards: held.fenced()? })
+        Ok(Self {
+            guards: held.fenced()?,
+        })
     }
 }
 
 /// # Working and releasing
 impl<F> Permit<F> {
-    /// Runs `work` while the permit is valid, and drops it when the permit is lost; see [`Guards::run`].
+    /// Runs `work` while the permit is valid, and drops it when the permit is lost; see
+    /// [`Guards::run`].
     ///
     /// # Errors
     ///
@@ -284,22 +315,24 @@ impl<F> Permit<F> {
 
 /// # Slots
 impl<F> Permit<F> {
-    /// The number of the slot, from 0 to one less than the number of slots. No other valid permit has it. If
-    /// this permit has several slots, this is the lowest.
+    /// The number of the slot, from 0 to one less than the number of slots. No other valid permit
+    /// has it. If this permit has several slots, this is the lowest.
     pub fn slot(&self) -> u32 {
         self.slots().next().unwrap_or_default()
     }
 
     /// The numbers of all slots that this permit has, from the lowest on.
     pub fn slots(&self) -> impl Iterator<Item = u32> {
-        self.guards.iter().filter_map(|guard| guard.name().slot_number())
+        self.guards
+            .iter()
+            .filter_map(|guard| guard.name().slot_number())
     }
 }
 
 /// # Fencing
 impl Permit<Fence> {
-    /// The fence of each slot, with the slot's number: `(slot, fence)`. It orders the holders of **that slot
-    /// only**; see [`Semaphore::fenced`].
+    /// The fence of each slot, with the slot's number: `(slot, fence)`. It orders the holders of
+    /// **that slot only**; see [`Semaphore::fenced`].
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
         self.guards.iter().filter_map(fence)
@@ -308,8 +341,8 @@ impl Permit<Fence> {
 
 /// # The locks of the slots
 impl<F> Permit<F> {
-    /// The locks behind the permit, one for each slot. They show when the permit [is lost](Guards::lost), and
-    /// how long it [lasts](Guards::remaining).
+    /// The locks behind the permit, one for each slot. They show when the permit [is
+    /// lost](Guards::lost), and how long it [lasts](Guards::remaining).
     pub const fn guards(&self) -> &Guards<F> {
         &self.guards
     }

@@ -10,7 +10,8 @@ use tokio::sync::watch;
 pub(crate) struct Stop(Option<watch::Receiver<bool>>);
 
 impl Stop {
-    /// Returns the flag, and the future that sets it when `signal` completes. That future never ends.
+    /// Returns the flag, and the future that sets it when `signal` completes. That future never
+    /// ends.
     pub(crate) fn after(signal: impl Future) -> (Self, impl Future<Output = Infallible>) {
         let (set, flag) = watch::channel(false);
         let relay = async move {
@@ -22,7 +23,9 @@ impl Stop {
     }
 
     pub(crate) async fn requested(&self) {
-        let Some(mut flag) = self.0.clone() else { return pending().await };
+        let Some(mut flag) = self.0.clone() else {
+            return pending().await;
+        };
         if flag.wait_for(|is_set| *is_set).await.is_err() {
             pending::<()>().await;
         }

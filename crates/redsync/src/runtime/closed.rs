@@ -1,9 +1,9 @@
-//! Notices when the blocking threads of a closed runtime are certainly done, so that its locks need not wait
-//! for the exit of the process (protocol §8).
+//! Notices when the blocking threads of a closed runtime are certainly done, so that its locks need
+//! not wait for the exit of the process (protocol §8).
 //!
-//! The drop of a current-thread runtime first drops its tasks, and then waits for its blocking threads, all on
-//! the calling thread. So if that thread later calls redsync or ends, the work is over. Tokio does not document
-//! this order; `tests/tokio_drop_order.rs` checks it.
+//! The drop of a current-thread runtime first drops its tasks, and then waits for its blocking
+//! threads, all on the calling thread. So if that thread later calls redsync or ends, the work is
+//! over. Tokio does not document this order; `tests/tokio_drop_order.rs` checks it.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,10 +15,12 @@ use tokio::runtime::{Handle, Id, RuntimeFlavor};
 use crate::runtime::exit::{self, DeferredId};
 use crate::sys;
 
-/// Call this while a runtime drops its tasks. If this thread is going to wait for that runtime's blocking
-/// threads, the `deferred` work starts afterwards, and not only at the exit.
+/// Call this while a runtime drops its tasks. If this thread is going to wait for that runtime's
+/// blocking threads, the `deferred` work starts afterwards, and not only at the exit.
 pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
-    let Ok(current) = Handle::try_current() else { return };
+    let Ok(current) = Handle::try_current() else {
+        return;
+    };
 
     // If the thread is ending, the exit starts the work.
     let _ = CLOSING.try_with(|closing| {
@@ -27,7 +29,11 @@ pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
             Some(known) if known.runtime.id() == current.id() => known.deferred.push(deferred),
             _ if will_wait_for_threads(&current) => {
                 let process = process::id();
-                *closing = Some(ClosingRuntime { runtime: current, process, deferred: vec![deferred] });
+                *closing = Some(ClosingRuntime {
+                    runtime: current,
+                    process,
+                    deferred: vec![deferred],
+                });
                 HAS_CLOSING.set(true);
             }
             _ => {}
@@ -35,16 +41,17 @@ pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
     });
 }
 
-/// Call this when a runtime drops a task that it had accepted, and that nobody can abort. Only the thread that
-/// drops the runtime does that.
+/// Call this when a runtime drops a task that it had accepted, and that nobody can abort. Only the
+/// thread that drops the runtime does that.
 ///
-/// SAFETY RULE (protocol §8): a blocking thread can drop a guard while the runtime closes, but its own end says
-/// nothing about the other blocking threads.
+/// SAFETY RULE (protocol §8): a blocking thread can drop a guard while the runtime closes, but its
+/// own end says nothing about the other blocking threads.
 pub(crate) fn mark_dropping_thread() {
     DROPS_RUNTIME.set(Handle::try_current().ok().map(|runtime| runtime.id()));
 }
 
-/// Does the deferred work of a runtime that this thread has dropped, if there is one. Blocks until it is done.
+/// Does the deferred work of a runtime that this thread has dropped, if there is one. Blocks until
+/// it is done.
 #[inline]
 pub(crate) fn finish_closed_runtime() {
     if HAS_CLOSING.get() {
@@ -52,17 +59,22 @@ pub(crate) fn finish_closed_runtime() {
     }
 }
 
-/// SAFETY RULE (protocol §8): other flavours drop their tasks on workers, which cannot see whether anyone waits
-/// for the blocking threads. `shutdown_background` closes the pool before it drops the tasks, and does not wait.
+/// SAFETY RULE (protocol §8): other flavours drop their tasks on workers, which cannot see whether
+/// anyone waits for the blocking threads. `shutdown_background` closes the pool before it drops the
+/// tasks, and does not wait.
 fn will_wait_for_threads(runtime: &Handle) -> bool {
-    runtime.runtime_flavor() == RuntimeFlavor::CurrentThread && is_pool_closed(runtime) == Some(false)
+    runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+        && is_pool_closed(runtime) == Some(false)
 }
 
-/// A closed pool drops new work inside `spawn_blocking`, without running it. `None` if the system refuses a
-/// thread, at which tokio panics.
+/// A closed pool drops new work inside `spawn_blocking`, without running it. `None` if the system
+/// refuses a thread, at which tokio panics.
 fn is_pool_closed(runtime: &Handle) -> Option<bool> {
     let (sender, has_run) = mpsc::channel();
-    catch_unwind(AssertUnwindSafe(|| drop(runtime.spawn_blocking(move || sender.send(()))))).ok()?;
+    catch_unwind(AssertUnwindSafe(|| {
+        drop(runtime.spawn_blocking(move || sender.send(())))
+    }))
+    .ok()?;
     Some(has_run.try_recv() == Err(TryRecvError::Disconnected))
 }
 
@@ -85,7 +97,8 @@ impl ThreadState {
             std::mem::forget(inherited);
         }
 
-        // While the pool is open, the runtime is still dropping tasks, and one of them has called redsync.
+        // While the pool is open, the runtime is still dropping tasks, and one of them has called
+        // redsync.
         let closed = closing.take_if(|closing| is_pool_closed(&closing.runtime) == Some(true));
         HAS_CLOSING.set(closing.is_some());
         drop(closing);

@@ -1,8 +1,8 @@
-//! Work for the exit of the process, which comes after `main` has returned and its runtime has waited for all
-//! blocking threads.
+//! Work for the exit of the process, which comes after `main` has returned and its runtime has
+//! waited for all blocking threads.
 //!
-//! A hook of the C library first starts all work that was put off until then, and then waits for all
-//! unfinished work. So any number of requests share one wait.
+//! A hook of the C library first starts all work that was put off until then, and then waits for
+//! all unfinished work. So any number of requests share one wait.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Once, Weak};
@@ -67,11 +67,15 @@ struct Pending {
 }
 
 impl Exit {
-    /// Starts the deferred work with these ids, or else all of it. Then waits for all unfinished work.
+    /// Starts the deferred work with these ids, or else all of it. Then waits for all unfinished
+    /// work.
     fn finish(&self, only: Option<Vec<DeferredId>>) {
         let mut pending = self.pending.lock();
         let starts: Vec<_> = match only {
-            Some(ids) => ids.iter().filter_map(|id| pending.starts.remove(id)).collect(),
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| pending.starts.remove(id))
+                .collect(),
             None => std::mem::take(&mut pending.starts).into_values().collect(),
         };
         drop(pending);
@@ -79,8 +83,13 @@ impl Exit {
             start();
         }
 
-        let unfinished: Vec<Arc<_>> =
-            self.pending.lock().unfinished.iter().filter_map(Weak::upgrade).collect();
+        let unfinished: Vec<Arc<_>> = self
+            .pending
+            .lock()
+            .unfinished
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
         for work in unfinished {
             work.finish();
         }
@@ -90,16 +99,22 @@ impl Exit {
 fn exit() -> &'static Exit {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| sys::call_at_exit(hook));
-    EXIT.get_or_init(|| Exit { process: process::id(), pending: Mutex::default() })
+    EXIT.get_or_init(|| Exit {
+        process: process::id(),
+        pending: Mutex::default(),
+    })
 }
 
 extern "C" fn hook() {
     finish_on_new_thread(None, true);
 }
 
-/// Uses a new thread, because the thread-local values of this one may be gone, and subscribers need theirs.
+/// Uses a new thread, because the thread-local values of this one may be gone, and subscribers need
+/// theirs.
 fn finish_on_new_thread(only: Option<Vec<DeferredId>>, waits: bool) {
-    let Some(exit) = EXIT.get().filter(|exit| exit.process == process::id()) else { return };
+    let Some(exit) = EXIT.get().filter(|exit| exit.process == process::id()) else {
+        return;
+    };
 
     // Not a channel, because that would need thread-local values on this side.
     let done = Arc::new((Mutex::new(false), Condvar::new()));
@@ -119,6 +134,6 @@ fn finish_on_new_thread(only: Option<Vec<DeferredId>>, waits: bool) {
 
 static EXIT: PerProcess<Exit> = PerProcess::new();
 
-/// Ends the hook if its thread is stuck: a subscriber may block, and Windows starts no thread while it
-/// unloads a library.
+/// Ends the hook if its thread is stuck: a subscriber may block, and Windows starts no thread while
+/// it unloads a library.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(4);

@@ -8,15 +8,20 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::fork::PerProcess;
 
-/// Runs `wake`, which spawns or wakes a task of `runtime`, on a thread that is not one of its workers.
+/// Runs `wake`, which spawns or wakes a task of `runtime`, on a thread that is not one of its
+/// workers.
 ///
-/// A task that a worker spawns or wakes goes into that worker's LIFO slot, from which other workers cannot
-/// steal. It runs only when the worker's current task yields, so a handler that computes for a second would
-/// delay all renewals. From any other thread, the task goes into the queue that all workers serve.
+/// A task that a worker spawns or wakes goes into that worker's LIFO slot, from which other workers
+/// cannot steal. It runs only when the worker's current task yields, so a handler that computes for
+/// a second would delay all renewals. From any other thread, the task goes into the queue that all
+/// workers serve.
 pub(crate) fn run_off_worker(runtime: &Handle, wake: impl FnOnce() + Send + 'static) {
     // A current-thread runtime has no other worker that could run the task.
     let has_workers = !matches!(runtime.runtime_flavor(), RuntimeFlavor::CurrentThread);
-    match has_workers.then(|| WAKES.get_or_init(start_wake_thread).as_ref()).flatten() {
+    match has_workers
+        .then(|| WAKES.get_or_init(start_wake_thread).as_ref())
+        .flatten()
+    {
         // The thread has ended, and the channel gives the closure back.
         Some(wakes) => {
             if let Err(mpsc::SendError(wake)) = wakes.send(Box::new(wake)) {

@@ -1,10 +1,10 @@
-//! Keeps one task running for a [`Job`] with deadlines. The task does what is due, and sleeps until the next
-//! deadline or until an earlier one is set.
+//! Keeps one task running for a [`Job`] with deadlines. The task does what is due, and sleeps until
+//! the next deadline or until an earlier one is set.
 //!
-//! A task ends with its runtime, and stalls with it: a current-thread runtime runs only inside `block_on`. So
-//! callers check the task whenever they use redsync, and if it has ended or is overdue, they spawn a
-//! replacement in their own runtime. `docs/internals/decisions.md#background-work` says why redsync has no
-//! runtime of its own.
+//! A task ends with its runtime, and stalls with it: a current-thread runtime runs only inside
+//! `block_on`. So callers check the task whenever they use redsync, and if it has ended or is
+//! overdue, they spawn a replacement in their own runtime.
+//! `docs/internals/decisions.md#background-work` says why redsync has no runtime of its own.
 
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ pub(crate) trait Job: Send + 'static {
     /// Does what is due at `now`. Returns the next deadline, or `None` if no work is left.
     fn run_due(&mut self, now: Instant) -> Option<Instant>;
 
-    /// Completes after an event, such as a reply, that may have changed the deadlines. Must be cancel safe.
+    /// Completes after an event, such as a reply, that may have changed the deadlines. Must be
+    /// cancel safe.
     fn wait_for_event(&mut self) -> impl Future<Output = ()> + Send {
         pending()
     }
@@ -47,7 +48,10 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(stall_timeout: Duration) -> Self {
-        Self { stall_timeout, tasks: Mutex::default() }
+        Self {
+            stall_timeout,
+            tasks: Mutex::default(),
+        }
     }
 
     /// True if a task does the work and is not stalled.
@@ -64,16 +68,26 @@ impl Scheduler {
     /// Makes the task run a pass no later than `at`. Call this after setting a deadline.
     pub(crate) fn wake_at(&self, at: Instant) {
         let mut tasks = self.tasks.lock();
-        tasks.earliest_request = Some(tasks.earliest_request.map_or(at, |earliest| earliest.min(at)));
-        let Some(current) = tasks.current.as_mut().filter(|current| at < current.wakes_at) else { return };
+        tasks.earliest_request = Some(
+            tasks
+                .earliest_request
+                .map_or(at, |earliest| earliest.min(at)),
+        );
+        let Some(current) = tasks
+            .current
+            .as_mut()
+            .filter(|current| at < current.wakes_at)
+        else {
+            return;
+        };
         current.wakes_at = at;
         let wake_up = Arc::clone(&current.wake_up);
         drop(tasks);
         wake_up.notify_one();
     }
 
-    /// Spawns a task for `job` in `runtime`. When it first runs, it takes over unless the current task has
-    /// recovered.
+    /// Spawns a task for `job` in `runtime`. When it first runs, it takes over unless the current
+    /// task has recovered.
     ///
     /// Returns false if no task does the work because `runtime` has ended.
     pub(crate) fn start(&self, job: impl Job, runtime: &Handle) -> bool {
@@ -102,8 +116,11 @@ impl Scheduler {
             return Start::Unnecessary;
         }
         let (number, wake_up) = (task.number, Arc::<Notify>::default());
-        let stalled =
-            tasks.current.replace(CurrentTask { number, wakes_at: now, wake_up: Arc::clone(&wake_up) });
+        let stalled = tasks.current.replace(CurrentTask {
+            number,
+            wakes_at: now,
+            wake_up: Arc::clone(&wake_up),
+        });
         let takes_over = std::mem::take(&mut tasks.is_abandoned) || stalled.is_some();
         match takes_over {
             true => Start::TakesOver(wake_up),
@@ -114,7 +131,11 @@ impl Scheduler {
     /// Begins a pass over the due work. Returns false if another task has taken over.
     fn begin_pass(&self, number: u64, now: Instant) -> bool {
         let mut tasks = self.tasks.lock();
-        let Some(current) = tasks.current.as_mut().filter(|current| current.number == number) else {
+        let Some(current) = tasks
+            .current
+            .as_mut()
+            .filter(|current| current.number == number)
+        else {
             return false;
         };
         current.wakes_at = now;
@@ -122,12 +143,16 @@ impl Scheduler {
         true
     }
 
-    /// Ends the pass that found the deadline `next`. Returns when the task wakes again, or `None` if it ends.
+    /// Ends the pass that found the deadline `next`. Returns when the task wakes again, or `None`
+    /// if it ends.
     fn end_pass(&self, number: u64, next: Option<Instant>) -> Option<Instant> {
         let mut tasks = self.tasks.lock();
         // The pass may have missed deadlines that were set while it ran.
         let next = next.into_iter().chain(tasks.earliest_request).min();
-        let current = tasks.current.as_mut().filter(|current| current.number == number)?;
+        let current = tasks
+            .current
+            .as_mut()
+            .filter(|current| current.number == number)?;
         match next {
             Some(next) => current.wakes_at = next,
             None => tasks.current = None,
@@ -160,7 +185,9 @@ struct Tasks {
 
 impl Tasks {
     fn is_running(&self, now: Instant, stall_timeout: Duration) -> bool {
-        self.current.as_ref().is_some_and(|current| now <= current.wakes_at + stall_timeout)
+        self.current
+            .as_ref()
+            .is_some_and(|current| now <= current.wakes_at + stall_timeout)
     }
 
     fn is_spawned_in(&self, runtime: runtime::Id) -> bool {
@@ -172,8 +199,8 @@ impl Tasks {
 struct CurrentTask {
     number: u64,
     wakes_at: Instant,
-    /// Signals an earlier deadline. Each task has its own, because a stalled task must not consume the
-    /// wake-up of its successor.
+    /// Signals an earlier deadline. Each task has its own, because a stalled task must not consume
+    /// the wake-up of its successor.
     wake_up: Arc<Notify>,
 }
 
@@ -199,7 +226,9 @@ impl<J: Job> Task<J> {
                 return;
             }
             let next = self.job.run_due(now);
-            let Some(next) = self.job.scheduler().end_pass(self.number, next) else { return };
+            let Some(next) = self.job.scheduler().end_pass(self.number, next) else {
+                return;
+            };
             tokio::select! {
                 biased;
                 () = self.job.wait_for_event() => {}
@@ -271,9 +300,20 @@ mod tests {
     impl Recorder {
         fn new() -> (DrivenClock, Arc<Self>) {
             let clock = DrivenClock::new();
-            let (scheduler, deadlines, done_in) =
-                (Scheduler::new(STALL_TIMEOUT), Mutex::default(), Mutex::default());
-            (clock.clone(), Arc::new(Self { scheduler, clock: Arc::new(clock), deadlines, done_in }))
+            let (scheduler, deadlines, done_in) = (
+                Scheduler::new(STALL_TIMEOUT),
+                Mutex::default(),
+                Mutex::default(),
+            );
+            (
+                clock.clone(),
+                Arc::new(Self {
+                    scheduler,
+                    clock: Arc::new(clock),
+                    deadlines,
+                    done_in,
+                }),
+            )
         }
 
         /// Sets a deadline, and starts a task in `runtime` if that is necessary.
@@ -281,7 +321,8 @@ mod tests {
             let now = self.clock.now();
             self.deadlines.lock().insert(now + after);
             self.scheduler.wake_at(now + after);
-            self.scheduler.is_running(now) || self.scheduler.start(Arc::clone(self), runtime.handle())
+            self.scheduler.is_running(now)
+                || self.scheduler.start(Arc::clone(self), runtime.handle())
         }
 
         fn done_in(&self) -> Vec<runtime::Id> {

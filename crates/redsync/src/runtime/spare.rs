@@ -1,5 +1,5 @@
-//! A spare tokio runtime on a thread of its own, for work that must outlive the program's runtime. It starts
-//! on first use, so most programs never have it.
+//! A spare tokio runtime on a thread of its own, for work that must outlive the program's runtime.
+//! It starts on first use, so most programs never have it.
 
 use std::future::pending;
 use std::sync::mpsc;
@@ -9,8 +9,9 @@ use tokio::runtime::{Builder, Handle, Id};
 
 use crate::fork::PerProcess;
 
-/// Returns the spare runtime, and starts it at the first call. It never ends, because the program may go on
-/// using connections that were opened in it. `None` if the system refuses a thread or file descriptors.
+/// Returns the spare runtime, and starts it at the first call. It never ends, because the program
+/// may go on using connections that were opened in it. `None` if the system refuses a thread or
+/// file descriptors.
 pub(crate) fn spare_runtime() -> Option<&'static Handle> {
     let start = || {
         let (started, handle) = mpsc::channel();
@@ -20,23 +21,31 @@ pub(crate) fn spare_runtime() -> Option<&'static Handle> {
                 runtime.block_on(pending::<()>());
             }
         };
-        thread::Builder::new().name("redsync-rescue".into()).spawn(run).ok()?;
+        thread::Builder::new()
+            .name("redsync-rescue".into())
+            .spawn(run)
+            .ok()?;
         handle.recv().ok()
     };
     SPARE.get_or_init(start).as_ref()
 }
 
 pub(crate) fn is_spare(runtime: Id) -> bool {
-    SPARE.get().and_then(Option::as_ref).is_some_and(|spare| spare.id() == runtime)
+    SPARE
+        .get()
+        .and_then(Option::as_ref)
+        .is_some_and(|spare| spare.id() == runtime)
 }
 
-/// Runs a look-up of an address or a read of a file on a thread of the spare runtime's pool. The program's
-/// own pool may be full of work that needs this step to keep its locks.
+/// Runs a look-up of an address or a read of a file on a thread of the spare runtime's pool. The
+/// program's own pool may be full of work that needs this step to keep its locks.
 #[cfg(feature = "redis")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     step: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
-    spare_runtime().map_or_else(Handle::current, Handle::clone).spawn_blocking(step)
+    spare_runtime()
+        .map_or_else(Handle::current, Handle::clone)
+        .spawn_blocking(step)
 }
 
 static SPARE: PerProcess<Option<Handle>> = PerProcess::new();

@@ -1,6 +1,6 @@
-//! Spawns the short tasks that finish what callers leave behind, such as the release of a dropped guard or
-//! the replies of slow nodes. Each task is counted, so that a shutdown can wait for all of them. Work that is
-//! not urgent is collected for a few milliseconds and then runs as one batch.
+//! Spawns the short tasks that finish what callers leave behind, such as the release of a dropped
+//! guard or the replies of slow nodes. Each task is counted, so that a shutdown can wait for all of
+//! them. Work that is not urgent is collected for a few milliseconds and then runs as one batch.
 
 use std::cell::Cell;
 use std::fmt;
@@ -21,9 +21,9 @@ use crate::sync::Mutex;
 /// Spawns and counts the background tasks of one [`Redsync`](crate::Redsync).
 ///
 /// Each task ends by itself, because all its requests have deadlines.
-/// `docs/internals/decisions.md#background-work` says why there is not one task for all. Spawning never
-/// blocks. Outside of a runtime, tasks go to the runtime in which redsync was first used. If that runtime has
-/// ended, it drops them.
+/// `docs/internals/decisions.md#background-work` says why there is not one task for all. Spawning
+/// never blocks. Outside of a runtime, tasks go to the runtime in which redsync was first used. If
+/// that runtime has ended, it drops them.
 #[derive(Default)]
 pub(crate) struct TaskTracker {
     /// If set, all tasks run here. It must outlive them.
@@ -41,14 +41,15 @@ impl TaskTracker {
         Self::default()
     }
 
-    /// Spawns all tasks in `runtime` from now on, because the callers' own runtimes may stall or end.
+    /// Spawns all tasks in `runtime` from now on, because the callers' own runtimes may stall or
+    /// end.
     #[cfg(feature = "blocking")]
     pub(crate) fn pin_to(&self, runtime: Handle) {
         let _ = self.pinned.set(runtime);
     }
 
-    /// Returns the runtime for the tasks of a caller in `current`. Remembers the first such runtime for tasks
-    /// that are spawned outside of any.
+    /// Returns the runtime for the tasks of a caller in `current`. Remembers the first such runtime
+    /// for tasks that are spawned outside of any.
     pub(crate) fn runtime_for<'a>(&'a self, current: &'a Handle) -> &'a Handle {
         self.first.get_or_init(|| current.clone());
         self.pinned.get().unwrap_or(current)
@@ -66,15 +67,25 @@ impl TaskTracker {
         self.runtime().inspect(|runtime| drop(runtime.spawn(task)));
     }
 
-    /// Runs `task` after [`BATCH_DELAY`], in a batch with others of its runtime. Under load, this saves
-    /// spawning a task for each reply that arrives just after the majority's.
-    pub(crate) fn run_soon(&self, clock: &Arc<dyn Clock>, task: impl Future<Output = ()> + Send + 'static) {
-        let Some(runtime) = self.runtime() else { return };
+    /// Runs `task` after [`BATCH_DELAY`], in a batch with others of its runtime. Under load, this
+    /// saves spawning a task for each reply that arrives just after the majority's.
+    pub(crate) fn run_soon(
+        &self,
+        clock: &Arc<dyn Clock>,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let Some(runtime) = self.runtime() else {
+            return;
+        };
         // Counted before the task is added, because other callers may join the batch from then on.
         let running = Running::begin(&self.tasks);
         if self.batches.add(runtime.id(), Box::pin(task)) {
             let delay = clock.sleep_until(clock.now() + BATCH_DELAY);
-            let batch = Batch { batches: Some(Arc::clone(&self.batches)), runtime: runtime.id(), running };
+            let batch = Batch {
+                batches: Some(Arc::clone(&self.batches)),
+                runtime: runtime.id(),
+                running,
+            };
             runtime.spawn(batch.run_after(delay));
         }
     }
@@ -88,7 +99,8 @@ impl TaskTracker {
             .or_else(|| self.first.get().cloned())
     }
 
-    /// Counts as a running task until the result is dropped. For a caller that is about to spawn one.
+    /// Counts as a running task until the result is dropped. For a caller that is about to spawn
+    /// one.
     pub(crate) fn count_task(&self) -> Running {
         Running::begin(&self.tasks)
     }
@@ -109,7 +121,11 @@ impl TaskTracker {
 
 impl fmt::Debug for TaskTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TaskTracker({} tasks)", self.tasks.running.load(Ordering::Relaxed))
+        write!(
+            f,
+            "TaskTracker({} tasks)",
+            self.tasks.running.load(Ordering::Relaxed)
+        )
     }
 }
 
@@ -120,8 +136,8 @@ pub(crate) fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send +
     IS_SPAWNING.set(was_spawning);
 }
 
-/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is closing, and
-/// has refused the task. Such a runtime drops the task inside `spawn`.
+/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is
+/// closing, and has refused the task. Such a runtime drops the task inside `spawn`.
 pub(crate) fn is_refused_by_closing_runtime() -> bool {
     IS_SPAWNING.get() && Handle::try_current().is_ok()
 }
@@ -130,8 +146,11 @@ thread_local! {
     static IS_SPAWNING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work` on a thread of tokio's pool. An ending runtime waits for such threads, but runs no more tasks.
-pub(crate) fn start_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+/// Runs `work` on a thread of tokio's pool. An ending runtime waits for such threads, but runs no
+/// more tasks.
+pub(crate) fn start_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     tokio::task::spawn_blocking(work)
 }
 
@@ -177,8 +196,8 @@ impl Drop for Running {
     }
 }
 
-/// Tasks that wait to run together. Each runtime has a batch of its own, because a stalled one must not delay
-/// the others.
+/// Tasks that wait to run together. Each runtime has a batch of its own, because a stalled one must
+/// not delay the others.
 #[derive(Default)]
 struct Batches {
     tasks: Mutex<Vec<(runtime::Id, Vec<BatchedTask>)>>,
@@ -223,12 +242,19 @@ impl Batch {
                 () = batches.flush.notified() => {}
             }
         }
-        let tasks = self.batches.take().map(|batches| batches.take(self.runtime)).unwrap_or_default();
-        // Most tasks end at their first poll. Tokio's budget would make them look pending after the first
-        // hundred.
+        let tasks = self
+            .batches
+            .take()
+            .map(|batches| batches.take(self.runtime))
+            .unwrap_or_default();
+        // Most tasks end at their first poll. Tokio's budget would make them look pending after the
+        // first hundred.
         tokio::task::coop::unconstrained(async {
             for mut task in tasks {
-                if poll_fn(|context| Poll::Ready(task.as_mut().poll(context))).await.is_pending() {
+                if poll_fn(|context| Poll::Ready(task.as_mut().poll(context)))
+                    .await
+                    .is_pending()
+                {
                     tokio::spawn(Running::begin(&self.running.0).during(task));
                 }
             }

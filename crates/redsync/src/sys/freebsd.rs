@@ -22,7 +22,11 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     match Ctl::new(NAME).and_then(|id| id.value()) {
         Ok(CtlValue::Struct(bytes)) => {
             let id = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            Ok(super::Boot { id, is_kernels: true, ahead: 0 })
+            Ok(super::Boot {
+                id,
+                is_kernels: true,
+                ahead: 0,
+            })
         }
         Ok(_) => Err(no_boot_id(NAME, ": it has an unknown type")),
         Err(error) => Err(no_boot_id(NAME, "").with_source(error)),

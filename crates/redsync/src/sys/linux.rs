@@ -1,5 +1,5 @@
-//! Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time, and `/proc` shows
-//! boots and processes.
+//! Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time, and
+//! `/proc` shows boots and processes.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -8,7 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, Mode, OFlags, PROC_SUPER_MAGIC, RenameFlags, StatxAttributes, StatxFlags,
+    AtFlags, CWD, FallocateFlags, Mode, OFlags, PROC_SUPER_MAGIC, RenameFlags, StatxAttributes,
+    StatxFlags,
 };
 use rustix::io::Errno;
 use rustix::time::{
@@ -35,7 +36,10 @@ pub(crate) struct Timer(OwnedFd);
 
 impl Timer {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?))
+        Ok(Self(timerfd_create(
+            TimerfdClockId::Boottime,
+            TimerfdFlags::CLOEXEC,
+        )?))
     }
 
     pub(crate) fn set(&self, deadline: Instant) {
@@ -45,8 +49,14 @@ impl Timer {
             tv_sec: (nanos / 1_000_000_000).cast_signed(),
             tv_nsec: (nanos % 1_000_000_000).cast_signed(),
         };
-        let never_again = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let once = Itimerspec { it_interval: never_again, it_value: time };
+        let never_again = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
+        let once = Itimerspec {
+            it_interval: never_again,
+            it_value: time,
+        };
         // Fails only for an invalid time.
         let _ = timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &once);
     }
@@ -68,41 +78,51 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
             };
             no_boot_id(FILE, why).with_source(error)
         })?;
-    Ok(super::Boot { id: id.trim().to_owned(), is_kernels: is_the_kernels(FILE), ahead: ahead() })
+    Ok(super::Boot {
+        id: id.trim().to_owned(),
+        is_kernels: is_the_kernels(FILE),
+        ahead: ahead(),
+    })
 }
 
 /// False if another file is mounted over this one.
 fn is_the_kernels(file: &str) -> bool {
     let is_of_proc = rustix::fs::statfs(file).is_ok_and(|found| found.f_type == PROC_SUPER_MAGIC);
     let found = rustix::fs::statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
-    is_of_proc && !found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    is_of_proc
+        && !found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Reads how far a time namespace sets the boot time clock ahead; see time_namespaces(7).
 fn ahead() -> i64 {
     let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
-    let boottime = offsets.lines().find_map(|line| line.strip_prefix("boottime"));
+    let boottime = offsets
+        .lines()
+        .find_map(|line| line.strip_prefix("boottime"));
     let seconds = boottime.and_then(|offset| offset.split_whitespace().next()?.parse::<i64>().ok());
     seconds.unwrap_or_default().saturating_mul(1_000_000)
 }
 
 pub(crate) fn pid_namespace() -> Option<i64> {
-    std::fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino().cast_signed())
+    std::fs::metadata("/proc/self/ns/pid")
+        .ok()
+        .map(|namespace| namespace.ino().cast_signed())
 }
 
 /// Returns `None` if `/proc` shows another namespace. Start times cannot be read from it then.
 pub(crate) fn start_of_this_process() -> Option<i64> {
     let pid = std::process::id();
-    // The first thread shows the same time as the process. qemu imitates `self/stat`, with a later time than
-    // other processes read.
+    // The first thread shows the same time as the process. qemu imitates `self/stat`, with a later
+    // time than other processes read.
     ProcStat::of(&format!("self/task/{pid}"))
         .filter(|shown| shown.pid == i64::from(pid))
         .map(|shown| shown.begun)
 }
 
 pub(crate) fn has_ended(pid: i64, start: Option<i64>) -> bool {
-    let is_shown_ended =
-        |start| ProcStat::of(&pid.to_string()).is_some_and(|shown| shown.has_ended || shown.begun != start);
+    let is_shown_ended = |start| {
+        ProcStat::of(&pid.to_string()).is_some_and(|shown| shown.has_ended || shown.begun != start)
+    };
     is_unused(pid) || start.is_some_and(is_shown_ended)
 }
 
@@ -130,12 +150,19 @@ impl ProcStat {
         let begun = fields.nth(1)?.parse().ok()?;
         // The state is also "ended" if the first thread has ended before the others.
         let has_ended = matches!(state, "Z" | "X" | "x") && threads <= 1;
-        Some(Self { pid, begun, has_ended })
+        Some(Self {
+            pid,
+            begun,
+            has_ended,
+        })
     }
 }
 
 #[cfg(feature = "redis")]
-pub(crate) fn limit_unacknowledged(socket: &socket2::Socket, limit: std::time::Duration) -> io::Result<()> {
+pub(crate) fn limit_unacknowledged(
+    socket: &socket2::Socket,
+    limit: std::time::Duration,
+) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))
 }
 
@@ -145,7 +172,11 @@ pub(crate) fn reserve(file: &Path, length: u64) -> io::Result<()> {
     if found.len() >= length && found.blocks() * BLOCK >= length {
         return Ok(());
     }
-    let file = rustix::fs::open(file, OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    let file = rustix::fs::open(
+        file,
+        OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, length) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(()),
         other => Ok(other?),
@@ -166,7 +197,13 @@ pub(super) fn change_mode(file: &Path, found: &Metadata, mode: u32) -> io::Resul
 }
 
 pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
-    Ok(rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
+    Ok(rustix::fs::renameat_with(
+        CWD,
+        from,
+        CWD,
+        to,
+        RenameFlags::NOREPLACE,
+    )?)
 }
 
 pub(crate) const MACHINE_DIRECTORY: &str = "/run/lock/redsync";
@@ -189,19 +226,27 @@ mod tests {
         let timer = Timer::new().expect("Linux gives timers");
         let timer = format!("/proc/self/fdinfo/{}", timer.0.as_raw_fd());
         let timer = std::fs::read_to_string(timer).unwrap();
-        let clock = timer.lines().find_map(|line| line.strip_prefix("clockid:")).expect("it is a timer");
+        let clock = timer
+            .lines()
+            .find_map(|line| line.strip_prefix("clockid:"))
+            .expect("it is a timer");
         // CLOCK_BOOTTIME, clock_gettime(2). CLOCK_MONOTONIC, which stops during suspend, is 1.
         assert_eq!(clock.trim(), "7");
     }
 
     #[test]
     fn a_zombie_has_ended() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("sleep is everywhere");
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .expect("sleep is everywhere");
         let pid = i64::from(child.id());
         let start = ProcStat::of(&pid.to_string()).map(|shown| shown.begun);
         child.kill().unwrap();
         let patience = std::time::Duration::from_secs(5);
-        redsync_testkit::wait_until("the killed process has ended", patience, || has_ended(pid, start));
+        redsync_testkit::wait_until("the killed process has ended", patience, || {
+            has_ended(pid, start)
+        });
         child.wait().unwrap();
     }
 
@@ -212,7 +257,11 @@ mod tests {
         assert_eq!((shown.pid, shown.begun, shown.has_ended), (7, 4711, false));
         let first_thread_ended = stat.replace(") S ", ") Z ");
         assert!(!ProcStat::read(&first_thread_ended).unwrap().has_ended);
-        assert!(ProcStat::read(&first_thread_ended.replace(" 20 0 3 ", " 20 0 1 ")).unwrap().has_ended);
+        assert!(
+            ProcStat::read(&first_thread_ended.replace(" 20 0 3 ", " 20 0 1 "))
+                .unwrap()
+                .has_ended
+        );
         assert!(ProcStat::read("").is_none());
     }
 }

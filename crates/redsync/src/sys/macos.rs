@@ -6,11 +6,14 @@ pub(crate) use super::unix::posix::*;
 pub(crate) use super::unix::*;
 use crate::protocol::Instant;
 
-/// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep too, but it is the time of
-/// day minus that of the boot, and can step back.
+/// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep too, but it is
+/// the time of day minus that of the boot, and can step back.
 pub(crate) fn now() -> Instant {
     let time = ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW).now();
-    Instant::default() + time.expect("macOS has this clock since 10.12, the oldest that Rust runs on").into()
+    Instant::default()
+        + time
+            .expect("macOS has this clock since 10.12, the oldest that Rust runs on")
+            .into()
 }
 
 /// `kern.boottime` would not do, because it moves with the time of day.
@@ -25,7 +28,11 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     let id = id.map_err(|error| no_boot_id(NAME, "").with_source(error))?;
     match id.trim_end_matches('\0') {
         "" => Err(no_boot_id(NAME, ": it is empty")),
-        id => Ok(super::Boot { id: id.to_owned(), is_kernels: true, ahead: 0 }),
+        id => Ok(super::Boot {
+            id: id.to_owned(),
+            is_kernels: true,
+            ahead: 0,
+        }),
     }
 }
 
@@ -34,5 +41,6 @@ pub(crate) fn pid_namespace() -> Option<i64> {
     Some(0)
 }
 
-/// There is no `/run/lock`, and the system removes files from `/tmp` that were not used for three days.
+/// There is no `/run/lock`, and the system removes files from `/tmp` that were not used for three
+/// days.
 pub(crate) const MACHINE_DIRECTORY: &str = "/var/tmp/redsync";

@@ -1,4 +1,5 @@
-//! Any other Unix, by what POSIX promises. Whether its clock counts suspended time depends on the system.
+//! Any other Unix, by what POSIX promises. Whether its clock counts suspended time depends on the
+//! system.
 
 use rustix::time::ClockId;
 
@@ -13,7 +14,11 @@ pub(crate) fn now() -> Instant {
 /// POSIX has no id for a boot. A lease of an earlier boot counts at most until its end.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
-    Ok(super::Boot { id: String::new(), is_kernels: false, ahead: 0 })
+    Ok(super::Boot {
+        id: String::new(),
+        is_kernels: false,
+        ahead: 0,
+    })
 }
 
 /// Apple's systems have a single PID namespace. Others may hide processes in zones or jails.

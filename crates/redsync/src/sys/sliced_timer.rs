@@ -1,7 +1,7 @@
 //! A timer for systems whose timed waits may stop while the machine is suspended.
 //!
-//! It waits in short slices, and reads the clock after each. So it fires at most one slice after a resume.
-//! Without a deadline, it never wakes.
+//! It waits in short slices, and reads the clock after each. So it fires at most one slice after a
+//! resume. Without a deadline, it never wakes.
 
 use std::io;
 use std::sync::{Condvar, PoisonError};
@@ -18,7 +18,11 @@ pub(crate) struct Timer {
 
 impl Timer {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self { deadline: Mutex::new(None), changed: Condvar::new(), now: super::now })
+        Ok(Self {
+            deadline: Mutex::new(None),
+            changed: Condvar::new(),
+            now: super::now,
+        })
     }
 
     pub(crate) fn set(&self, deadline: Instant) {
@@ -30,7 +34,10 @@ impl Timer {
         let mut deadline = self.deadline.lock();
         loop {
             let Some(end) = *deadline else {
-                deadline = self.changed.wait(deadline).unwrap_or_else(PoisonError::into_inner);
+                deadline = self
+                    .changed
+                    .wait(deadline)
+                    .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             let left = end.saturating_since((self.now)());
@@ -38,8 +45,10 @@ impl Timer {
                 *deadline = None;
                 return;
             }
-            (deadline, _) =
-                self.changed.wait_timeout(deadline, left.min(SLICE)).unwrap_or_else(PoisonError::into_inner);
+            (deadline, _) = self
+                .changed
+                .wait_timeout(deadline, left.min(SLICE))
+                .unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
@@ -82,7 +91,9 @@ mod tests {
         assert!(firings.recv_timeout(PATIENCE).unwrap() >= deadline);
         assert!(firings.recv_timeout(SLICE).is_err());
         timer.set(deadline);
-        firings.recv_timeout(PATIENCE).expect("a deadline in the past wakes an idle timer");
+        firings
+            .recv_timeout(PATIENCE)
+            .expect("a deadline in the past wakes an idle timer");
     }
 
     #[test]
@@ -93,7 +104,10 @@ mod tests {
             0 => Instant::default(),
             _ => Instant::default() + HOUR,
         };
-        let timer = Arc::new(Timer { now, ..Timer::new().unwrap() });
+        let timer = Arc::new(Timer {
+            now,
+            ..Timer::new().unwrap()
+        });
 
         timer.set(Instant::default() + HOUR);
 

@@ -4,7 +4,14 @@ use std::path::Path;
 
 #[test]
 fn no_other_module_asks_for_the_system() {
-    const SIGNS: [&str; 6] = ["target_", "std::os::", "rustix", "nix::", "winsafe", "sysctl"];
+    const SIGNS: [&str; 6] = [
+        "target_",
+        "std::os::",
+        "rustix",
+        "nix::",
+        "winsafe",
+        "sysctl",
+    ];
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut paths = vec![source.clone()];
     while let Some(path) = paths.pop() {
@@ -12,12 +19,19 @@ fn no_other_module_asks_for_the_system() {
             paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
-            for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            for line in text
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("//"))
+            {
                 let mut words = line.split(|letter: char| !letter.is_alphanumeric());
                 let has_condition =
                     line.contains("cfg") && words.any(|word| word == "unix" || word == "windows");
                 let has_sign = SIGNS.iter().any(|sign| line.contains(sign));
-                assert!(!has_condition && !has_sign, "move this from {} to sys: {line}", path.display());
+                assert!(
+                    !has_condition && !has_sign,
+                    "move this from {} to sys: {line}",
+                    path.display()
+                );
             }
         }
     }
@@ -33,12 +47,18 @@ mod stores {
     #[test]
     fn a_killed_process_has_ended_and_a_running_one_has_not() {
         let reads_its_input = if cfg!(windows) { "cmd" } else { "cat" };
-        let mut child =
-            Command::new(reads_its_input).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let mut child = Command::new(reads_its_input)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
         let pid = i64::from(child.id());
 
         assert!(!sys::has_ended(pid, None));
-        assert!(!sys::has_ended(std::process::id().into(), sys::start_of_this_process()));
+        assert!(!sys::has_ended(
+            std::process::id().into(),
+            sys::start_of_this_process()
+        ));
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(sys::has_ended(pid, None));
@@ -53,7 +73,10 @@ mod stores {
             sys::create_file(&path, mode).unwrap();
             std::fs::write(&path, "leases").unwrap();
 
-            assert_eq!(sys::create_file(&path, mode).unwrap_err().kind(), ErrorKind::AlreadyExists);
+            assert_eq!(
+                sys::create_file(&path, mode).unwrap_err().kind(),
+                ErrorKind::AlreadyExists
+            );
 
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "leases");
             assert_eq!(directory.path().read_dir().unwrap().count(), 1);

@@ -1,5 +1,5 @@
-//! Windows. The performance counter is the clock, and a registry key that each boot creates anew names the
-//! boot.
+//! Windows. The performance counter is the clock, and a registry key that each boot creates anew
+//! names the boot.
 //!
 //! Files have no modes here: they inherit the permissions of their directory.
 
@@ -21,22 +21,30 @@ use crate::node::sqlite::Access;
 use crate::node::sqlite::faults::{no_boot_id, unusable};
 use crate::protocol::Instant;
 
-/// The counter starts with Windows, and includes standby and hibernation; see "Acquiring high-resolution time
-/// stamps" in Microsoft's documentation. [`std::time::Instant`] reads it too, but does not show the value
-/// that other processes need.
+/// The counter starts with Windows, and includes standby and hibernation; see "Acquiring
+/// high-resolution time stamps" in Microsoft's documentation. [`std::time::Instant`] reads it too,
+/// but does not show the value that other processes need.
 pub(crate) fn now() -> Instant {
     const PROOF: &str = "the performance counter cannot fail since Windows XP";
-    let ticks = u128::from(winsafe::QueryPerformanceCounter().expect(PROOF).unsigned_abs());
-    let per_second = u128::from(winsafe::QueryPerformanceFrequency().expect(PROOF).unsigned_abs());
+    let ticks = u128::from(
+        winsafe::QueryPerformanceCounter()
+            .expect(PROOF)
+            .unsigned_abs(),
+    );
+    let per_second = u128::from(
+        winsafe::QueryPerformanceFrequency()
+            .expect(PROOF)
+            .unsigned_abs(),
+    );
     Instant::from_nanos(u64::try_from(ticks * 1_000_000_000 / per_second).unwrap_or(u64::MAX))
 }
 
-/// The id is the time at which a key of the hive `HARDWARE` was written. The kernel builds that hive in
-/// memory at each boot, and all users may read it. The time is stored, so neither sleep nor setting the clock
-/// moves it. `LastBootUpTime` would move with the time of day.
+/// The id is the time at which a key of the hive `HARDWARE` was written. The kernel builds that
+/// hive in memory at each boot, and all users may read it. The time is stored, so neither sleep nor
+/// setting the clock moves it. `LastBootUpTime` would move with the time of day.
 ///
-/// Windows does not promise that the key is never written again. So `is_kernels` is false, and the clocks
-/// must confirm a reboot.
+/// Windows does not promise that the key is never written again. So `is_kernels` is false, and the
+/// clocks must confirm a reboot.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
     use winsafe::{FILETIME, HKEY, WString};
@@ -58,8 +66,14 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
                 Some(&mut written),
             )
         })
-        .map_err(|error| no_boot_id(&format!(r"the registry key HKLM\{KEY}"), "").with_source(error))?;
-    Ok(super::Boot { id: format!("{:016x}", u64::from(written)), is_kernels: false, ahead: 0 })
+        .map_err(|error| {
+            no_boot_id(&format!(r"the registry key HKLM\{KEY}"), "").with_source(error)
+        })?;
+    Ok(super::Boot {
+        id: format!("{:016x}", u64::from(written)),
+        is_kernels: false,
+        ahead: 0,
+    })
 }
 
 /// All processes outside of containers share one PID namespace.
@@ -72,13 +86,20 @@ pub(crate) fn start_of_this_process() -> Option<i64> {
 }
 
 pub(crate) fn has_ended(pid: i64, start: Option<i64>) -> bool {
-    let Ok(pid) = u32::try_from(pid) else { return false };
-    match HPROCESS::OpenProcess(co::PROCESS::QUERY_LIMITED_INFORMATION | co::PROCESS::SYNCHRONIZE, false, pid)
-    {
+    let Ok(pid) = u32::try_from(pid) else {
+        return false;
+    };
+    match HPROCESS::OpenProcess(
+        co::PROCESS::QUERY_LIMITED_INFORMATION | co::PROCESS::SYNCHRONIZE,
+        false,
+        pid,
+    ) {
         // A process that has ended keeps its id while another one has a handle to it.
         Ok(process) => {
             process.WaitForSingleObject(Some(0)) == Ok(co::WAIT::OBJECT_0)
-                || start.zip(start_of(&process)).is_some_and(|(start, shown)| start != shown)
+                || start
+                    .zip(start_of(&process))
+                    .is_some_and(|(start, shown)| start != shown)
         }
         // This error means that no process has the id. Those of other users deny access.
         Err(error) => error == co::ERROR::INVALID_PARAMETER,
@@ -96,7 +117,10 @@ pub(crate) fn host_name() -> String {
 
 #[cfg(feature = "redis")]
 pub(crate) async fn connect_unix(_: &Path) -> io::Result<tokio::net::TcpStream> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "redsync has no unix sockets on Windows; use redis://"))
+    Err(io::Error::new(
+        io::ErrorKind::Unsupported,
+        "redsync has no unix sockets on Windows; use redis://",
+    ))
 }
 
 #[cfg(feature = "redis")]
@@ -106,25 +130,34 @@ pub(crate) fn limit_unacknowledged(_: &socket2::Socket, _: std::time::Duration) 
 
 /// Reads `C:\locks.db`, `C:/locks.db` and `/C:/locks.db`.
 ///
-/// SAFETY RULE: `/locks.db` and `C:locks.db` depend on a process's current drive or directory. Two processes
-/// could get a store each, and both the same lock.
+/// SAFETY RULE: `/locks.db` and `C:locks.db` depend on a process's current drive or directory. Two
+/// processes could get a store each, and both the same lock.
 pub(crate) fn path_in_url(text: &str) -> Option<&str> {
     let is_file = |path: &&str| Path::new(path).is_absolute() && Path::new(path).parent().is_some();
-    [Some(text), text.strip_prefix('/')].into_iter().flatten().find(is_file)
+    [Some(text), text.strip_prefix('/')]
+        .into_iter()
+        .flatten()
+        .find(is_file)
 }
 
-/// Leaves out the prefix `\\?\` where the path means the same without it, because messages show the path.
+/// Leaves out the prefix `\\?\` where the path means the same without it, because messages show the
+/// path.
 pub(crate) fn real_path(path: &Path) -> io::Result<PathBuf> {
     /// Longer paths need the prefix. This is `MAX_PATH` with room for SQLite's suffixes.
     const LONGEST: usize = 240;
     let real = path.canonicalize()?;
-    let plain = real.to_str().and_then(|real| real.strip_prefix(r"\\?\")).filter(|plain| {
-        plain.len() <= LONGEST && std::path::absolute(plain).is_ok_and(|read| read.as_os_str() == *plain)
-    });
+    let plain = real
+        .to_str()
+        .and_then(|real| real.strip_prefix(r"\\?\"))
+        .filter(|plain| {
+            plain.len() <= LONGEST
+                && std::path::absolute(plain).is_ok_and(|read| read.as_os_str() == *plain)
+        });
     Ok(plain.map_or_else(|| real.clone(), PathBuf::from))
 }
 
-/// SQLite opens its files without `FILE_SHARE_DELETE`, so an open file cannot be removed or replaced.
+/// SQLite opens its files without `FILE_SHARE_DELETE`, so an open file cannot be removed or
+/// replaced.
 pub(crate) fn file_id(path: &Path) -> Option<FileId> {
     fs::symlink_metadata(path).ok().map(|_| FileId::default())
 }
@@ -142,8 +175,18 @@ pub(crate) fn other_names(file: &Path, _: &Metadata) -> Option<String> {
     let name = file.to_str()?;
     let sharing = Some(co::FILE_SHARE::READ | co::FILE_SHARE::WRITE | co::FILE_SHARE::DELETE);
     let (existing, normal) = (co::DISPOSITION::OPEN_EXISTING, co::FILE_ATTRIBUTE::NORMAL);
-    let (handle, _) =
-        HFILE::CreateFile(name, co::GENERIC::READ, sharing, None, existing, normal, None, None, None).ok()?;
+    let (handle, _) = HFILE::CreateFile(
+        name,
+        co::GENERIC::READ,
+        sharing,
+        None,
+        existing,
+        normal,
+        None,
+        None,
+        None,
+    )
+    .ok()?;
     (handle.GetFileInformationByHandle().ok()?.nNumberOfLinks > 1)
         .then(|| format!("fsutil hardlink list \"{name}\""))
 }
@@ -163,7 +206,9 @@ pub(crate) fn why_unopenable(_: &Path, _: &[PathBuf]) -> Option<String> {
 
 /// No directory lets all users write to each other's files by default.
 #[cfg(feature = "sqlite")]
-pub(crate) fn ensure_machine_store(_: impl Fn(&Path) -> Result<(), NodeFault>) -> Result<(), NodeFault> {
+pub(crate) fn ensure_machine_store(
+    _: impl Fn(&Path) -> Result<(), NodeFault>,
+) -> Result<(), NodeFault> {
     Err(unusable(
         "CANTOPEN",
         "Windows has no store of all users; name a file in a directory whose files all of them may change",

@@ -15,7 +15,8 @@ pub(crate) trait Resource: Sync {
     /// Returns another user with its own connection.
     fn user(&self) -> Box<dyn User + '_>;
 
-    /// Returns the fences of all admitted requests in the order of their effect, if the resource can tell.
+    /// Returns the fences of all admitted requests in the order of their effect, if the resource
+    /// can tell.
     fn admitted(&self) -> Option<Vec<u64>> {
         None
     }
@@ -46,7 +47,10 @@ pub(crate) fn holders_are_admitted_in_order(resource: &dyn Resource) {
     // The largest possible fence.
     assert_eq!(first.write(40, Fence::MAX), Ok(()));
     assert_eq!(first.read(Fence::MAX), Ok(40));
-    assert_eq!(second.read(Fence::new(Fence::MAX.as_u64() - 1).unwrap()), Err(Refused));
+    assert_eq!(
+        second.read(Fence::new(Fence::MAX.as_u64() - 1).unwrap()),
+        Err(Refused)
+    );
 }
 
 pub(crate) fn a_holder_may_repeat_requests(resource: &dyn Resource) {
@@ -105,8 +109,10 @@ pub(crate) fn no_concurrent_request_is_admitted_after_a_later_holder(resource: &
                     let fence = fence(random.random_range(0..THREADS * TURNS));
                     let number = fence.as_u64();
                     // A request that was answered before this point took effect earlier.
-                    let (before, before_written) =
-                        (answered.load(Ordering::SeqCst), written.load(Ordering::SeqCst));
+                    let (before, before_written) = (
+                        answered.load(Ordering::SeqCst),
+                        written.load(Ordering::SeqCst),
+                    );
                     // The first write creates the row if it is missing.
                     if turn == 0 || random.random() {
                         largest.fetch_max(number, Ordering::SeqCst);
@@ -116,7 +122,10 @@ pub(crate) fn no_concurrent_request_is_admitted_after_a_later_holder(resource: &
                         written.fetch_max(number, Ordering::SeqCst);
                     } else {
                         let Ok(read) = user.read(fence) else { continue };
-                        assert!((before_written..=number).contains(&read), "{number} has read {read}");
+                        assert!(
+                            (before_written..=number).contains(&read),
+                            "{number} has read {read}"
+                        );
                     }
                     assert!(before <= number, "{number} was admitted after {before}");
                     answered.fetch_max(number, Ordering::SeqCst);
@@ -126,7 +135,11 @@ pub(crate) fn no_concurrent_request_is_admitted_after_a_later_holder(resource: &
     });
     let last = fence(THREADS * TURNS);
     let (written, largest) = (written.into_inner(), largest.into_inner());
-    assert_eq!(resource.user().read(last), Ok(written), "the resource has the largest admitted write");
+    assert_eq!(
+        resource.user().read(last),
+        Ok(written),
+        "the resource has the largest admitted write"
+    );
     assert!(written <= largest);
     if let Some(admitted) = resource.admitted() {
         assert!(admitted.is_sorted(), "{admitted:?}");

@@ -45,13 +45,21 @@ struct Caller<'a> {
 impl Caller<'_> {
     fn ask(&self, method: &str, fence: Fence, body: String) -> Result<String, Refused> {
         let headers = vec![(HEADER.to_owned(), fence.to_string())];
-        let request = Request { method: method.to_owned(), path: "/accounts/7".to_owned(), headers, body };
+        let request = Request {
+            method: method.to_owned(),
+            path: "/accounts/7".to_owned(),
+            headers,
+            body,
+        };
         let answer = exchange(self.bank.gateway.address, &request.to_text());
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         match head.split(' ').nth(1).unwrap() {
             "200" => Ok(body.to_owned()),
             "412" => {
-                let highest = head.lines().find_map(|line| line.strip_prefix("Redsync-Fence: ")).unwrap();
+                let highest = head
+                    .lines()
+                    .find_map(|line| line.strip_prefix("Redsync-Fence: "))
+                    .unwrap();
                 assert!(highest.parse::<Fence>().unwrap() > fence);
                 Err(Refused)
             }
@@ -66,7 +74,8 @@ impl User for Caller<'_> {
     }
 
     fn read(&mut self, fence: Fence) -> Result<u64, Refused> {
-        self.ask("GET", fence, String::new()).map(|body| body.parse().unwrap())
+        self.ask("GET", fence, String::new())
+            .map(|body| body.parse().unwrap())
     }
 }
 
@@ -78,30 +87,48 @@ struct Account {
 
 impl Account {
     fn answer(&mut self, request: &Request) -> Answer {
-        let sent: Vec<_> =
-            request.headers.iter().filter(|header| header.0.eq_ignore_ascii_case(HEADER)).collect();
+        let sent: Vec<_> = request
+            .headers
+            .iter()
+            .filter(|header| header.0.eq_ignore_ascii_case(HEADER))
+            .collect();
         let fence = match sent[..] {
             [] => return Answer::of("428 Precondition Required"),
             [(_, text)] => text.parse::<Fence>(),
             _ => return Answer::of("400 Bad Request"),
         };
-        let Ok(fence) = fence else { return Answer::of("400 Bad Request") };
+        let Ok(fence) = fence else {
+            return Answer::of("400 Bad Request");
+        };
         if let Err(stale) = self.fences.admit(fence) {
-            return Answer { highest: Some(stale.highest()), ..Answer::of("412 Precondition Failed") };
+            return Answer {
+                highest: Some(stale.highest()),
+                ..Answer::of("412 Precondition Failed")
+            };
         }
         if request.method == "PUT" {
             self.balance.clone_from(&request.body);
         }
-        Answer { body: self.balance.clone(), ..Answer::of("200 OK") }
+        Answer {
+            body: self.balance.clone(),
+            ..Answer::of("200 OK")
+        }
     }
 }
 
 /// Sends a new request to the service, as a gateway does, and passes the header on.
 fn forward(request: &Request, behind: SocketAddr) -> Answer {
     let mut passed_on = request.clone();
-    passed_on.headers.retain(|header| header.0.eq_ignore_ascii_case(HEADER));
-    passed_on.headers.push(("Via".to_owned(), "1.1 gateway".to_owned()));
-    Answer { verbatim: Some(exchange(behind, &passed_on.to_text())), ..Answer::default() }
+    passed_on
+        .headers
+        .retain(|header| header.0.eq_ignore_ascii_case(HEADER));
+    passed_on
+        .headers
+        .push(("Via".to_owned(), "1.1 gateway".to_owned()));
+    Answer {
+        verbatim: Some(exchange(behind, &passed_on.to_text())),
+        ..Answer::default()
+    }
 }
 
 #[derive(Clone)]
@@ -114,7 +141,12 @@ struct Request {
 
 impl Request {
     fn to_text(&self) -> String {
-        let Self { method, path, headers, body } = self;
+        let Self {
+            method,
+            path,
+            headers,
+            body,
+        } = self;
         let mut text = format!("{method} {path} HTTP/1.1\r\nHost: bank.example\r\n");
         for (name, value) in headers {
             let _ = write!(text, "{name}: {value}\r\n");
@@ -126,7 +158,9 @@ impl Request {
     fn read(input: &mut impl BufRead) -> std::io::Result<Self> {
         let mut line = || {
             let mut line = String::new();
-            input.read_line(&mut line).map(|_| line.trim_end().to_owned())
+            input
+                .read_line(&mut line)
+                .map(|_| line.trim_end().to_owned())
         };
         let first = line()?;
         let mut words = first.split(' ').map(str::to_owned);
@@ -134,14 +168,28 @@ impl Request {
         while let Some((name, value)) = line()?.split_once(':') {
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
-        let by_name: HashMap<_, _> =
-            headers.iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
-        let length = by_name.get("content-length").and_then(|length| length.parse().ok());
+        let by_name: HashMap<_, _> = headers
+            .iter()
+            .map(|(name, value)| (name.to_lowercase(), value))
+            .collect();
+        let length = by_name
+            .get("content-length")
+            .and_then(|length| length.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         input.read_exact(&mut body)?;
-        let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        headers.retain(|header| !["host", "content-length"].contains(&header.0.to_lowercase().as_str()));
-        Ok(Self { method, path, headers, body: String::from_utf8_lossy(&body).into_owned() })
+        let (method, path) = (
+            words.next().unwrap_or_default(),
+            words.next().unwrap_or_default(),
+        );
+        headers.retain(|header| {
+            !["host", "content-length"].contains(&header.0.to_lowercase().as_str())
+        });
+        Ok(Self {
+            method,
+            path,
+            headers,
+            body: String::from_utf8_lossy(&body).into_owned(),
+        })
     }
 }
 
@@ -156,12 +204,22 @@ struct Answer {
 
 impl Answer {
     fn of(status: &'static str) -> Self {
-        Self { status, ..Self::default() }
+        Self {
+            status,
+            ..Self::default()
+        }
     }
 
     fn into_text(self) -> String {
-        let Self { status, highest, body, verbatim } = self;
-        let highest = highest.map(|highest| format!("{HEADER}: {highest}\r\n")).unwrap_or_default();
+        let Self {
+            status,
+            highest,
+            body,
+            verbatim,
+        } = self;
+        let highest = highest
+            .map(|highest| format!("{HEADER}: {highest}\r\n"))
+            .unwrap_or_default();
         verbatim.unwrap_or_else(|| {
             let length = body.len();
             format!(
@@ -195,13 +253,19 @@ impl Server {
                         scope.spawn(move || {
                             stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
                             let request = Request::read(&mut BufReader::new(&stream)).unwrap();
-                            stream.write_all(answer(&request).into_text().as_bytes()).unwrap();
+                            stream
+                                .write_all(answer(&request).into_text().as_bytes())
+                                .unwrap();
                         });
                     }
                 });
             }
         });
-        Self { address, is_over, accepting: Some(accepting) }
+        Self {
+            address,
+            is_over,
+            accepting: Some(accepting),
+        }
     }
 }
 
@@ -238,7 +302,10 @@ fn a_late_request_gets_the_documented_answer() {
     assert!(exchange(bank.gateway.address, &request).starts_with("HTTP/1.1 200 OK\r\n"));
     let mut later = Caller { bank: &bank };
     assert_eq!(later.read(fence(1)), Ok(110));
-    assert_eq!(exchange(bank.gateway.address, &request), message("HTTP/1.1 412"));
+    assert_eq!(
+        exchange(bank.gateway.address, &request),
+        message("HTTP/1.1 412")
+    );
 }
 
 #[test]
@@ -257,12 +324,28 @@ fn a_request_with_an_invalid_fence_is_a_bad_request() {
         let request = message("PUT").replace("Redsync-Fence: 1700000000000000\r\n", fences);
         exchange(bank.gateway.address, &request)
     };
-    for no_fence in ["", "x", "-1", "1.5", "0", "9007199254740992", "1, 2", "+1", "0x10"] {
+    for no_fence in [
+        "",
+        "x",
+        "-1",
+        "1.5",
+        "0",
+        "9007199254740992",
+        "1, 2",
+        "+1",
+        "0x10",
+    ] {
         let answer = asked(&format!("Redsync-Fence: {no_fence}\r\n"));
-        assert!(answer.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{no_fence:?}: {answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 400 Bad Request\r\n"),
+            "{no_fence:?}: {answer}"
+        );
     }
     let answer = asked("Redsync-Fence: 1\r\nRedsync-Fence: 2\r\n");
-    assert!(answer.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{answer}");
+    assert!(
+        answer.starts_with("HTTP/1.1 400 Bad Request\r\n"),
+        "{answer}"
+    );
     assert!(
         asked("redsync-fence: 1\r\n").starts_with("HTTP/1.1 200 OK\r\n"),
         "header names are case-insensitive"

@@ -32,7 +32,12 @@ pub(crate) struct InProcess {
 
 impl InProcess {
     pub(crate) fn new() -> Self {
-        Self { account: Mutex::new(Account { fences: FenceCheck::new(), balance: 0 }) }
+        Self {
+            account: Mutex::new(Account {
+                fences: FenceCheck::new(),
+                balance: 0,
+            }),
+        }
     }
 }
 
@@ -67,9 +72,16 @@ async fn a_guard_of_a_fenced_lock_has_a_fence() -> Result<(), redsync::Error> {
 
 #[test]
 fn the_page_contains_the_tested_rust_code() {
-    let unindented = |text: &str| text.lines().map(|line| format!("{}\n", line.trim())).collect::<String>();
+    let unindented = |text: &str| {
+        text.lines()
+            .map(|line| format!("{}\n", line.trim()))
+            .collect::<String>()
+    };
     let tested = unindented(include_str!("in_process.rs"));
     for start in ["let guard", "struct Account"] {
-        assert!(tested.contains(&unindented(block("rust", start))), "{start}");
+        assert!(
+            tested.contains(&unindented(block("rust", start))),
+            "{start}"
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! The recipes of `docs/fencing.md`, taken from the text of the page. Each admits holders in order and any
-//! number of times. Each refuses the reads and writes of earlier holders, also under concurrency.
+//! The recipes of `docs/fencing.md`, taken from the text of the page. Each admits holders in order
+//! and any number of times. Each refuses the reads and writes of earlier holders, also under
+//! concurrency.
 
 mod claims;
 mod engine;

@@ -5,8 +5,14 @@ const PAGE: &str = include_str!("../../../../docs/fencing.md");
 /// Returns the only block in `language` that begins with `start`.
 #[track_caller]
 pub(crate) fn block(language: &str, start: &str) -> &'static str {
-    let found: Vec<_> = blocks().filter(|block| block.0 == language && block.1.starts_with(start)).collect();
-    assert_eq!(found.len(), 1, "blocks in {language} that begin with {start:?}");
+    let found: Vec<_> = blocks()
+        .filter(|block| block.0 == language && block.1.starts_with(start))
+        .collect();
+    assert_eq!(
+        found.len(),
+        1,
+        "blocks in {language} that begin with {start:?}"
+    );
     found[0].1
 }
 
@@ -20,8 +26,9 @@ fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 #[test]
 fn tests_read_every_code_block_of_the_page() {
-    let mut starts: Vec<_> =
-        blocks().map(|(language, code)| format!("{language}: {}", code.lines().next().unwrap())).collect();
+    let mut starts: Vec<_> = blocks()
+        .map(|(language, code)| format!("{language}: {}", code.lines().next().unwrap()))
+        .collect();
     starts.retain(|start| !start.starts_with("text: "));
     assert_eq!(
         starts,

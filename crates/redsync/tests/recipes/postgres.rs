@@ -21,7 +21,9 @@ impl Schema {
         static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
 
         let mut shared = SERVER.lock().unwrap_or_else(PoisonError::into_inner);
-        let server = shared.upgrade().unwrap_or_else(|| Arc::new(PostgresServer::start()));
+        let server = shared
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(PostgresServer::start()));
         *shared = Arc::downgrade(&server);
         drop(shared);
         let name = format!("test{}", SCHEMAS.fetch_add(1, Ordering::Relaxed));
@@ -53,10 +55,15 @@ impl Session for PsqlSession {
 
     fn run(&mut self, statement: &str, values: &[Value<'_>]) -> Outcome {
         let printed = PsqlSession::run(self, &with_values(statement, values)).unwrap();
-        let mut outcome = Outcome { changed: 0, returned: Vec::new() };
+        let mut outcome = Outcome {
+            changed: 0,
+            returned: Vec::new(),
+        };
         for line in printed.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
-                ["UPDATE", count] | ["INSERT", "0", count] => outcome.changed = count.parse().unwrap(),
+                ["UPDATE", count] | ["INSERT", "0", count] => {
+                    outcome.changed = count.parse().unwrap()
+                }
                 [number] => outcome.returned.extend(number.parse::<u64>()),
                 _ => {}
             }
@@ -72,7 +79,11 @@ fn with_values(statement: &str, values: &[Value<'_>]) -> String {
         Value::Fence(fence) => fence.as_i64().to_string(),
     });
     let values = values.collect::<Vec<_>>().join(", ");
-    let call = if values.is_empty() { "query".to_owned() } else { format!("query ({values})") };
+    let call = if values.is_empty() {
+        "query".to_owned()
+    } else {
+        format!("query ({values})")
+    };
     format!(
         "DEALLOCATE ALL; PREPARE query AS {}; EXECUTE {call};",
         statement.trim_end().trim_end_matches(';')
@@ -99,12 +110,15 @@ fn admit(fence: u64) -> String {
 /// Waits until a session is blocked by the transaction of another.
 fn wait_until_blocked(schema: &Schema) {
     let mut session = schema.session();
-    wait_until("the second session waits for the first", Duration::from_secs(10), || {
-        // Other tests may have blocked sessions at the same time.
-        let waiting =
-            "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = $1;";
-        Session::run(&mut session, waiting, &[Value::Text(&schema.name)]).returned != [0]
-    });
+    wait_until(
+        "the second session waits for the first",
+        Duration::from_secs(10),
+        || {
+            // Other tests may have blocked sessions at the same time.
+            let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = $1;";
+            Session::run(&mut session, waiting, &[Value::Text(&schema.name)]).returned != [0]
+        },
+    );
 }
 
 #[test]
@@ -153,7 +167,10 @@ fn under_stricter_isolation_a_blocked_holder_must_repeat_its_transaction() {
             let failed = waiting.finish().unwrap_err();
             assert!(failed.starts_with("40001 could not serialize"), "{failed}");
             waiting.batch(&format!("ROLLBACK; BEGIN ISOLATION LEVEL {isolation};"));
-            assert!(waiting.run(&admit(second)).unwrap().contains(answer), "{isolation}, {second}");
+            assert!(
+                waiting.run(&admit(second)).unwrap().contains(answer),
+                "{isolation}, {second}"
+            );
             waiting.batch("COMMIT;");
         }
     }

@@ -17,11 +17,14 @@ pub(crate) struct Hash {
 
 impl Hash {
     pub(crate) fn new() -> Self {
-        Self { server: RedisServer::start() }
+        Self {
+            server: RedisServer::start(),
+        }
     }
 
     fn ask(&self, words: &[&str]) -> Reply {
-        self.server.command(&[&["EVAL", block("lua", "if not"), "1", KEY], words].concat())
+        self.server
+            .command(&[&["EVAL", block("lua", "if not"), "1", KEY], words].concat())
     }
 }
 
@@ -50,7 +53,14 @@ impl HashUser<'_> {
 
 impl User for HashUser<'_> {
     fn write(&mut self, number: u64, fence: Fence) -> Result<(), Refused> {
-        self.ask(&[&fence.to_string(), "balance", &number.to_string(), "by", "test"]).map(drop)
+        self.ask(&[
+            &fence.to_string(),
+            "balance",
+            &number.to_string(),
+            "by",
+            "test",
+        ])
+        .map(drop)
     }
 
     fn read(&mut self, fence: Fence) -> Result<u64, Refused> {
@@ -66,7 +76,10 @@ fn the_redis_script_returns_the_largest_fence_to_a_refused_client() {
     let hash = Hash::new();
     hash.ask(&[&Fence::MAX.to_string()]);
     let refusal = hash.ask(&[&fence(0).to_string()]);
-    assert_eq!(refusal.error(), Some("STALE 9007199254740991 was seen before"));
+    assert_eq!(
+        refusal.error(),
+        Some("STALE 9007199254740991 was seen before")
+    );
 }
 
 #[test]

@@ -25,8 +25,13 @@ impl<E: Engine> Row<E> {
     pub(crate) fn update(engine: E) -> Self {
         let row = Self::insert(engine);
         // The row exists already.
-        row.engine.session().batch(&format!("INSERT INTO account VALUES ('{ID}', 0, 0);"));
-        Self { inserts: false, ..row }
+        row.engine
+            .session()
+            .batch(&format!("INSERT INTO account VALUES ('{ID}', 0, 0);"));
+        Self {
+            inserts: false,
+            ..row
+        }
     }
 
     pub(crate) fn insert(engine: E) -> Self {
@@ -34,17 +39,28 @@ impl<E: Engine> Row<E> {
         session.batch(block("sql", "CREATE TABLE account"));
         session.batch(E::AUDIT);
         drop(session);
-        Self { engine, inserts: true }
+        Self {
+            engine,
+            inserts: true,
+        }
     }
 }
 
 impl<E: Engine> Resource for Row<E> {
     fn user(&self) -> Box<dyn User + '_> {
-        Box::new(RowUser { session: self.engine.session(), inserts: self.inserts })
+        Box::new(RowUser {
+            session: self.engine.session(),
+            inserts: self.inserts,
+        })
     }
 
     fn admitted(&self) -> Option<Vec<u64>> {
-        Some(self.engine.session().run("SELECT fence FROM admitted ORDER BY number", &[]).returned)
+        Some(
+            self.engine
+                .session()
+                .run("SELECT fence FROM admitted ORDER BY number", &[])
+                .returned,
+        )
     }
 }
 
@@ -57,16 +73,26 @@ impl<S: Session> User for RowUser<S> {
     fn write(&mut self, number: u64, fence: Fence) -> Result<(), Refused> {
         let (id, number, fence) = (Value::Text(ID), Value::Number(number), Value::Fence(fence));
         let outcome = if self.inserts {
-            self.session.run(block("sql", "INSERT INTO account"), &[id, number, fence])
+            self.session
+                .run(block("sql", "INSERT INTO account"), &[id, number, fence])
         } else {
-            self.session.run(block("sql", "UPDATE account SET balance"), &[number, fence, id])
+            self.session.run(
+                block("sql", "UPDATE account SET balance"),
+                &[number, fence, id],
+            )
         };
-        if outcome.changed == 1 { Ok(()) } else { Err(Refused) }
+        if outcome.changed == 1 {
+            Ok(())
+        } else {
+            Err(Refused)
+        }
     }
 
     fn read(&mut self, fence: Fence) -> Result<u64, Refused> {
         let values = [Value::Fence(fence), Value::Text(ID)];
-        let outcome = self.session.run(block("sql", "UPDATE account SET fence"), &values);
+        let outcome = self
+            .session
+            .run(block("sql", "UPDATE account SET fence"), &values);
         outcome.returned.first().copied().ok_or(Refused)
     }
 }
@@ -92,10 +118,17 @@ impl<E: Engine> RowOfTheLock<E> {
 
 /// The statements of the recipe: begin, compare, commit.
 static TRANSACTION: LazyLock<[String; 3]> = LazyLock::new(|| {
-    let lines = block("sql", "BEGIN;").lines().filter(|line| !line.starts_with("--"));
+    let lines = block("sql", "BEGIN;")
+        .lines()
+        .filter(|line| !line.starts_with("--"));
     let text = lines.collect::<Vec<_>>().join("\n");
-    let statements: Vec<_> = text.split_inclusive(';').map(|statement| statement.trim().to_owned()).collect();
-    statements.try_into().expect("the recipe has three statements")
+    let statements: Vec<_> = text
+        .split_inclusive(';')
+        .map(|statement| statement.trim().to_owned())
+        .collect();
+    statements
+        .try_into()
+        .expect("the recipe has three statements")
 });
 
 /// The statement that compares.
@@ -109,7 +142,11 @@ fn transaction<S: Session, T>(
 ) -> Result<T, Refused> {
     let [begin, admit, commit] = &*TRANSACTION;
     session.batch(begin);
-    if session.run(admit, &[Value::Text(LOCK), Value::Fence(fence)]).changed == 0 {
+    if session
+        .run(admit, &[Value::Text(LOCK), Value::Fence(fence)])
+        .changed
+        == 0
+    {
         session.batch("ROLLBACK;");
         return Err(Refused);
     }
@@ -120,7 +157,9 @@ fn transaction<S: Session, T>(
 
 impl<E: Engine> Resource for RowOfTheLock<E> {
     fn user(&self) -> Box<dyn User + '_> {
-        Box::new(LockUser { session: self.engine.session() })
+        Box::new(LockUser {
+            session: self.engine.session(),
+        })
     }
 }
 
@@ -133,19 +172,30 @@ impl<S: Session> User for LockUser<S> {
         transaction(&mut self.session, fence, |session| {
             let values = [Value::Number(number), Value::Text(ID)];
             let outcome = session.run("UPDATE account SET balance = $1 WHERE id = $2", &values);
-            assert_eq!(outcome, Outcome { changed: 1, returned: Vec::new() });
+            assert_eq!(
+                outcome,
+                Outcome {
+                    changed: 1,
+                    returned: Vec::new()
+                }
+            );
         })
     }
 
     fn read(&mut self, fence: Fence) -> Result<u64, Refused> {
         transaction(&mut self.session, fence, |session| {
-            session.run("SELECT balance FROM account WHERE id = $1", &[Value::Text(ID)]).returned[0]
+            session
+                .run(
+                    "SELECT balance FROM account WHERE id = $1",
+                    &[Value::Text(ID)],
+                )
+                .returned[0]
         })
     }
 }
 
-/// A transaction reads one table, writes a second and then the first. Another holder's transaction must not
-/// come between.
+/// A transaction reads one table, writes a second and then the first. Another holder's transaction
+/// must not come between.
 fn transactions_are_not_interleaved<E: Engine>(resource: &RowOfTheLock<E>) {
     const THREADS: u64 = 3;
     const TURNS: u64 = 20;
@@ -157,7 +207,10 @@ fn transactions_are_not_interleaved<E: Engine>(resource: &RowOfTheLock<E>) {
                     let fence = fence(turn * THREADS + thread);
                     let _ = transaction(&mut session, fence, |session| {
                         let entries = session
-                            .run("SELECT balance FROM account WHERE id = $1", &[Value::Text(ID)])
+                            .run(
+                                "SELECT balance FROM account WHERE id = $1",
+                                &[Value::Text(ID)],
+                            )
                             .returned[0];
                         let entry = [Value::Number(entries), Value::Fence(fence)];
                         session.run("INSERT INTO entry (number, fence) VALUES ($1, $2)", &entry);
@@ -170,9 +223,14 @@ fn transactions_are_not_interleaved<E: Engine>(resource: &RowOfTheLock<E>) {
     });
     let mut session = resource.engine.session();
     let balance = session.run("SELECT balance FROM account", &[]).returned;
-    let fences = session.run("SELECT fence FROM entry ORDER BY number", &[]).returned;
+    let fences = session
+        .run("SELECT fence FROM entry ORDER BY number", &[])
+        .returned;
     assert_eq!(balance, [fences.len() as u64]);
-    assert!(fences.is_sorted() && fences.last() == Some(&fence(THREADS * TURNS - 1).as_u64()), "{fences:?}");
+    assert!(
+        fences.is_sorted() && fences.last() == Some(&fence(THREADS * TURNS - 1).as_u64()),
+        "{fences:?}"
+    );
 }
 
 #[test]
@@ -192,7 +250,10 @@ fn an_existing_table_can_get_fences(engine: &impl Engine) {
         "CREATE TABLE account (id TEXT PRIMARY KEY, balance BIGINT NOT NULL); INSERT INTO account VALUES ('{ID}', 5);"
     ));
     session.batch(block("sql", "ALTER TABLE"));
-    let mut user = RowUser { session, inserts: false };
+    let mut user = RowUser {
+        session,
+        inserts: false,
+    };
     assert_eq!(user.read(Fence::MIN), Ok(5));
     assert_eq!(user.write(6, fence(1)), Ok(()));
     assert_eq!(user.write(7, Fence::MIN), Err(Refused));

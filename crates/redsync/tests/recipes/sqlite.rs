@@ -12,7 +12,9 @@ pub(crate) struct File {
 
 impl File {
     pub(crate) fn new() -> Self {
-        Self { directory: tempfile::tempdir().unwrap() }
+        Self {
+            directory: tempfile::tempdir().unwrap(),
+        }
     }
 }
 
@@ -22,7 +24,9 @@ impl Engine for File {
     fn session(&self) -> Connection {
         let connection = Connection::open(self.directory.path().join("bank.db")).unwrap();
         // The data need not survive a crash of the machine.
-        connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;").unwrap();
+        connection
+            .execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;")
+            .unwrap();
         connection
     }
 
@@ -47,7 +51,9 @@ impl Session for Connection {
             let bound = match *value {
                 Value::Text(text) => prepared.raw_bind_parameter(index, text),
                 Value::Fence(fence) => prepared.raw_bind_parameter(index, i64::from(fence)),
-                Value::Number(number) => prepared.raw_bind_parameter(index, i64::try_from(number).unwrap()),
+                Value::Number(number) => {
+                    prepared.raw_bind_parameter(index, i64::try_from(number).unwrap())
+                }
             };
             bound.unwrap();
         }
@@ -58,6 +64,9 @@ impl Session for Connection {
         }
         drop(rows);
         drop(prepared);
-        Outcome { changed: usize::try_from(self.changes()).unwrap(), returned }
+        Outcome {
+            changed: usize::try_from(self.changes()).unwrap(),
+            returned,
+        }
     }
 }

@@ -22,11 +22,18 @@ pub(crate) struct Calendar {
 impl Calendar {
     pub(crate) fn new() -> Self {
         let clock = TokioClock::new();
-        Self { began: clock.now(), clock, ahead_millis: 0 }
+        Self {
+            began: clock.now(),
+            clock,
+            ahead_millis: 0,
+        }
     }
 
     pub(crate) fn ahead_by(&self, ahead_millis: i64) -> Self {
-        Self { ahead_millis, ..self.clone() }
+        Self {
+            ahead_millis,
+            ..self.clone()
+        }
     }
 
     /// Sleeps until this clock shows `seconds` after the start.
@@ -41,11 +48,17 @@ impl Calendar {
     }
 
     pub(crate) fn nodes(&self, count: usize) -> Vec<Scripted> {
-        (0..count).map(|_| Scripted::with_clock(self.clone())).collect()
+        (0..count)
+            .map(|_| Scripted::with_clock(self.clone()))
+            .collect()
     }
 
     pub(crate) fn client(&self, nodes: &[Scripted]) -> Redsync {
-        Redsync::builder().clock(self.clone()).nodes(nodes.to_vec()).build().unwrap()
+        Redsync::builder()
+            .clock(self.clone())
+            .nodes(nodes.to_vec())
+            .build()
+            .unwrap()
     }
 }
 
@@ -68,9 +81,13 @@ impl Clock for Calendar {
 pub(crate) async fn wipe(node: &Scripted) {
     for name in ["job:done:at:0", "job:done:at:1"].map(|name| LockName::new(name).unwrap()) {
         if let Some(holder) = node.inspect(&name).await.unwrap().holder {
-            node.release(&name, &Token::from_text(holder.token()).unwrap(), Succession::HandOver)
-                .await
-                .unwrap();
+            node.release(
+                &name,
+                &Token::from_text(holder.token()).unwrap(),
+                Succession::HandOver,
+            )
+            .await
+            .unwrap();
         }
     }
     node.restart();

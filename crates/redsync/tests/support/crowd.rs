@@ -64,10 +64,15 @@ pub(crate) fn polling_clients(clients: usize) -> Vec<Redsync> {
 
 fn clients_on(clients: usize, nodes: usize, can_push: bool) -> Vec<Redsync> {
     let clock = TokioClock::new();
-    let nodes: Vec<_> = (0..nodes).map(|_| MemoryNode::with_clock(clock.clone())).collect();
+    let nodes: Vec<_> = (0..nodes)
+        .map(|_| MemoryNode::with_clock(clock.clone()))
+        .collect();
 
     let client = |_| {
-        let nodes: Vec<_> = nodes.iter().map(|node| distant(node, &clock, can_push)).collect();
+        let nodes: Vec<_> = nodes
+            .iter()
+            .map(|node| distant(node, &clock, can_push))
+            .collect();
         // A limit that is shorter than a request's timeout makes callers try before they queue.
         let options = LockOptions::new().timeout_factor(0.25);
         Redsync::builder()
@@ -135,7 +140,13 @@ pub(crate) async fn call(
             }
             Primitive::ReadWrite => redsync.rw_mutex("hot").write().wait(wait).run(work).await,
             Primitive::Semaphore => redsync.semaphore("hot", 3).wait(wait).run(work).await,
-            Primitive::LockAll => redsync.lock_all(["hot", "hot too"]).wait(wait).run(work).await,
+            Primitive::LockAll => {
+                redsync
+                    .lock_all(["hot", "hot too"])
+                    .wait(wait)
+                    .run(work)
+                    .await
+            }
         }
     };
     let outcome = match ending {
@@ -145,7 +156,12 @@ pub(crate) async fn call(
 
     let error = outcome.and_then(Result::err).map(|error| error.kind());
     let result = if is_finished { Ok(()) } else { Err(error) };
-    Call { arrived, began, returned: Instant::now(), result }
+    Call {
+        arrived,
+        began,
+        returned: Instant::now(),
+        result,
+    }
 }
 
 /// Returns `node` as a client sees it from a distance.
@@ -180,7 +196,9 @@ struct DelayedPushes(Option<Weak<dyn Listener>>);
 
 impl DelayedPushes {
     fn later(&self, push: impl FnOnce(&dyn Listener) + Send + 'static) {
-        let Some(listener) = self.0.clone() else { return };
+        let Some(listener) = self.0.clone() else {
+            return;
+        };
         tokio::spawn(async move {
             sleep(ROUND_TRIP / 2).await;
             if let Some(listener) = listener.upgrade() {

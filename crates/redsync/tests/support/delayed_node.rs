@@ -1,5 +1,5 @@
-//! A memory node with delayed messages: the test decides when the node applies requests and when pushes
-//! arrive.
+//! A memory node with delayed messages: the test decides when the node applies requests and when
+//! pushes arrive.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -54,10 +54,15 @@ impl DelayedNode {
     pub(crate) fn new() -> Arc<Self> {
         let (node, state) = (Scripted::new(), Arc::<Mutex<State>>::default());
         let (asking, pushing) = (Arc::clone(&state), Arc::clone(&state));
-        node.on(Kind::ALL, move |request, apply| asking.lock().unwrap().send(request.kind, apply));
+        node.on(Kind::ALL, move |request, apply| {
+            asking.lock().unwrap().send(request.kind, apply)
+        });
         node.pushes_to(move |listener| {
             let mut state = pushing.lock().unwrap();
-            let relay = Arc::new(PushRelay { listener, held_back: Mutex::new((state.is_down, Vec::new())) });
+            let relay = Arc::new(PushRelay {
+                listener,
+                held_back: Mutex::new((state.is_down, Vec::new())),
+            });
             state.listeners.push(Arc::clone(&relay));
             Arc::<PushRelay>::downgrade(&relay)
         });
@@ -89,7 +94,10 @@ impl DelayedNode {
     /// Lets all delayed releases pass.
     pub(crate) fn deliver_releases(&self) {
         // The caller may have dropped its request.
-        self.state().releasing.drain(..).for_each(|release| _ = release.send(()));
+        self.state()
+            .releasing
+            .drain(..)
+            .for_each(|release| _ = release.send(()));
     }
 
     /// Fails all delayed releases with a broken connection.
@@ -122,7 +130,10 @@ impl DelayedNode {
 
     /// Holds all further pushes back.
     pub(crate) fn hold_pushes(&self) {
-        self.state().listeners.iter().for_each(|relay| relay.held_back.lock().unwrap().0 = true);
+        self.state()
+            .listeners
+            .iter()
+            .for_each(|relay| relay.held_back.lock().unwrap().0 = true);
     }
 
     /// Delivers the delayed pushes and returns their number.
@@ -131,7 +142,9 @@ impl DelayedNode {
         let mut delivered = 0;
         for relay in listeners {
             let grants = std::mem::take(&mut relay.held_back.lock().unwrap().1);
-            let Some(listener) = relay.listener.upgrade() else { continue };
+            let Some(listener) = relay.listener.upgrade() else {
+                continue;
+            };
             delivered += grants.len();
             grants.into_iter().for_each(|grant| listener.granted(grant));
         }
@@ -149,27 +162,48 @@ impl DelayedNode {
 
     /// Returns all requested places in order.
     pub(crate) fn entered(&self) -> Vec<Place> {
-        self.node.requests(&[Kind::Enter]).into_iter().flat_map(|request| request.places).collect()
+        self.node
+            .requests(&[Kind::Enter])
+            .into_iter()
+            .flat_map(|request| request.places)
+            .collect()
     }
 
     /// Returns the places of all yields in order.
     pub(crate) fn yielded(&self) -> Vec<Place> {
-        self.node.requests(&[Kind::Yield]).into_iter().flat_map(|request| request.places).collect()
+        self.node
+            .requests(&[Kind::Yield])
+            .into_iter()
+            .flat_map(|request| request.places)
+            .collect()
     }
 
     /// Returns the tokens of all releases in order.
     pub(crate) fn released(&self) -> Vec<Token> {
-        self.node.requests(&[Kind::Release]).into_iter().map(|request| request.token).collect()
+        self.node
+            .requests(&[Kind::Release])
+            .into_iter()
+            .map(|request| request.token)
+            .collect()
     }
 
     /// Returns the number of waiters for `name`.
     pub(crate) async fn waiting(&self, name: &str) -> u64 {
-        self.node.inspect(&LockName::new(name).unwrap()).await.unwrap().waiting
+        self.node
+            .inspect(&LockName::new(name).unwrap())
+            .await
+            .unwrap()
+            .waiting
     }
 
     /// True if a client has a lease on `name`.
     pub(crate) async fn is_held(&self, name: &str) -> bool {
-        self.node.inspect(&LockName::new(name).unwrap()).await.unwrap().holder.is_some()
+        self.node
+            .inspect(&LockName::new(name).unwrap())
+            .await
+            .unwrap()
+            .holder
+            .is_some()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -187,7 +221,9 @@ impl State {
         };
         let lost = || NodeFault::disconnected("the test makes it fail");
         match delivery {
-            _ if self.is_down => Box::pin(async { Err(NodeFault::unreachable("the test makes it fail")) }),
+            _ if self.is_down => {
+                Box::pin(async { Err(NodeFault::unreachable("the test makes it fail")) })
+            }
             Delivery::Normal => apply,
             Delivery::Lost => Box::pin(async move { Err(lost()) }),
             Delivery::Delayed if kind == Kind::Release => {
@@ -249,7 +285,11 @@ impl Listener for PushRelay {
 
 /// Returns a [`Redsync`] for `nodes`.
 pub(crate) fn over_nodes(nodes: impl IntoNodes) -> Redsync {
-    Redsync::builder().restart_guard(false).nodes(nodes).build().expect("at least one node")
+    Redsync::builder()
+        .restart_guard(false)
+        .nodes(nodes)
+        .build()
+        .expect("at least one node")
 }
 
 /// Returns the nodes behind their networks.
@@ -269,7 +309,10 @@ pub(crate) fn until(what: &str, condition: impl AsyncFn() -> bool) -> impl Futur
     async move {
         let began = Stopwatch::start();
         while !condition().await {
-            assert!(began.net() < DEADLINE, "{caller}: timed out waiting until {what}");
+            assert!(
+                began.net() < DEADLINE,
+                "{caller}: timed out waiting until {what}"
+            );
             // The pause between two checks.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

@@ -1,4 +1,5 @@
-//! Shared by the integration tests: connecting to the testkit's servers, waiting and reading errors.
+//! Shared by the integration tests: connecting to the testkit's servers, waiting and reading
+//! errors.
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod calendar;
@@ -24,27 +25,33 @@ use redsync_testkit::{RedisServer, Stopwatch, wait_until};
 /// How long a test waits for an event on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Connects a new [`Redsync`] to all `servers`. The restart guard is off, because the testkit's servers have
-/// just started.
+/// Connects a new [`Redsync`] to all `servers`. The restart guard is off, because the testkit's
+/// servers have just started.
 pub(crate) async fn connect(servers: &[RedisServer]) -> Redsync {
     let redsync = over(servers.iter().map(RedisServer::url));
-    redsync.check_nodes().await.expect("the testkit's servers answer");
+    redsync
+        .check_nodes()
+        .await
+        .expect("the testkit's servers answer");
     redsync
 }
 
 /// Returns a [`Redsync`] for `urls` with the restart guard off. It has not connected yet.
 pub(crate) fn over(urls: impl IntoIterator<Item = String>) -> Redsync {
-    let builder = Redsync::builder().restart_guard(false).lock_options(patient());
+    let builder = Redsync::builder()
+        .restart_guard(false)
+        .lock_options(patient());
     builder.urls(urls).build().expect("the URLs are valid")
 }
 
-/// Options for a test that is not about time-outs. A request may take a quarter of the expiry, which is 2 s
-/// by default, so that a busy machine does not fail it.
+/// Options for a test that is not about time-outs. A request may take a quarter of the expiry,
+/// which is 2 s by default, so that a busy machine does not fail it.
 fn patient() -> LockOptions {
     LockOptions::new().timeout_factor(0.25)
 }
 
-/// The library's own time-out factor, for a test in which requests must time out: after 400 ms by default.
+/// The library's own time-out factor, for a test in which requests must time out: after 400 ms by
+/// default.
 pub(crate) const DEFAULT_FACTOR: f64 = 0.05;
 
 /// Connects a new [`Redsync`] to one server.
@@ -54,12 +61,19 @@ pub(crate) async fn connect_to(server: &RedisServer) -> Redsync {
 
 /// Starts a cluster of one server.
 pub(crate) fn cluster() -> RedisServer {
-    let server = RedisServer::builder().config("cluster-enabled", "yes").start();
+    let server = RedisServer::builder()
+        .config("cluster-enabled", "yes")
+        .start();
     let slots: Vec<String> = (0..16384).map(|slot| slot.to_string()).collect();
-    let words = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str));
+    let words = ["CLUSTER", "ADDSLOTS"]
+        .into_iter()
+        .chain(slots.iter().map(String::as_str));
     server.command(&words.collect::<Vec<_>>());
     wait_until("the cluster has all its slots", DEADLINE, || {
-        server.command(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
+        server
+            .command(&["CLUSTER", "INFO"])
+            .text()
+            .contains("cluster_state:ok")
     });
     server
 }
@@ -67,21 +81,27 @@ pub(crate) fn cluster() -> RedisServer {
 /// Returns all keys of all servers, each with the index of its server.
 pub(crate) fn keys_on(servers: &[RedisServer]) -> Vec<(usize, String)> {
     let numbered = servers.iter().enumerate();
-    numbered.flat_map(|(number, server)| server.keys().into_iter().map(move |key| (number, key))).collect()
+    numbered
+        .flat_map(|(number, server)| server.keys().into_iter().map(move |key| (number, key)))
+        .collect()
 }
 
 /// Waits until no server has a key.
 #[track_caller]
 pub(crate) fn wait_until_empty(servers: &[RedisServer], deadline: Duration) {
-    wait_until("no key is left on any server", deadline, || keys_on(servers).is_empty());
+    wait_until("no key is left on any server", deadline, || {
+        keys_on(servers).is_empty()
+    });
 }
 
-/// Returns `mutex` with both ways to wait for as long as `wait` says: in the queue, and polling with `pause`.
+/// Returns `mutex` with both ways to wait for as long as `wait` says: in the queue, and polling
+/// with `pause`.
 pub(crate) fn both_ways(mutex: &Mutex, wait: Wait, pause: Duration) -> [Mutex; 2] {
     [wait.clone(), wait.retry_delay(pause)].map(|wait| mutex.clone().wait(wait))
 }
 
-/// Returns the duration of `future` without the machine's stalls, and its output. It is for upper bounds.
+/// Returns the duration of `future` without the machine's stalls, and its output. It is for upper
+/// bounds.
 pub(crate) async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {
     let (took, output) = timed_both_ways(future).await;
     (took.net, output)
@@ -91,7 +111,13 @@ pub(crate) async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {
 pub(crate) async fn timed_both_ways<T>(future: impl Future<Output = T>) -> (Took, T) {
     let stopwatch = Stopwatch::start();
     let output = future.await;
-    (Took { real: stopwatch.elapsed(), net: stopwatch.net() }, output)
+    (
+        Took {
+            real: stopwatch.elapsed(),
+            net: stopwatch.net(),
+        },
+        output,
+    )
 }
 
 /// A time as it has passed, and without the machine's stalls.
@@ -104,15 +130,22 @@ pub(crate) struct Took {
 /// Returns the text of an error with all its causes.
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join("\n  caused by: ")
+    causes
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n  caused by: ")
 }
 
-/// Fails if the median of `times` exceeds three times that of `floors` by `margin`. A floor is the time of
-/// similar work without the wait in question, taken in turn with it. So a slow machine raises both.
+/// Fails if the median of `times` exceeds three times that of `floors` by `margin`. A floor is the
+/// time of similar work without the wait in question, taken in turn with it. So a slow machine
+/// raises both.
 #[track_caller]
 pub(crate) fn assert_near_floor(times: Vec<Duration>, floors: Vec<Duration>, margin: Duration) {
     let (time, floor) = (median(times), median(floors));
-    assert!(time < 3 * floor + margin, "{time:?}, with a floor of {floor:?}");
+    assert!(
+        time < 3 * floor + margin,
+        "{time:?}, with a floor of {floor:?}"
+    );
 }
 
 /// Returns the median.

@@ -40,7 +40,12 @@ struct Lanes {
 
 impl Route {
     /// Connects to `node`. Each message takes up to `longest`.
-    pub(crate) fn new(node: &MemoryNode, clock: &DrivenClock, seed: u64, longest: Duration) -> Self {
+    pub(crate) fn new(
+        node: &MemoryNode,
+        clock: &DrivenClock,
+        seed: u64,
+        longest: Duration,
+    ) -> Self {
         Self(Arc::new(Shared {
             node: node.clone(),
             clock: clock.clone(),
@@ -58,20 +63,34 @@ impl Route {
         let (asking, pushing) = (Arc::clone(&self.0), Arc::clone(&self.0));
         node.on(Kind::ALL, move |_, apply| Arc::clone(&asking).ask(apply));
         node.pushes_to(move |listener| {
-            let relay = Arc::new(Relay { route: Arc::downgrade(&pushing), to: listener.clone() });
-            pushing.listeners.lock().unwrap().push((Arc::clone(&relay), listener));
+            let relay = Arc::new(Relay {
+                route: Arc::downgrade(&pushing),
+                to: listener.clone(),
+            });
+            pushing
+                .listeners
+                .lock()
+                .unwrap()
+                .push((Arc::clone(&relay), listener));
             Arc::<Relay>::downgrade(&relay)
         });
         node
     }
 
-    /// Breaks the connection. All answers in flight are lost. The node still applies half of the requests, up
-    /// to 4 s later, and half of the pushes still arrive, up to 4 s later. New messages may overtake them.
+    /// Breaks the connection. All answers in flight are lost. The node still applies half of the
+    /// requests, up to 4 s later, and half of the pushes still arrive, up to 4 s later. New
+    /// messages may overtake them.
     pub(crate) fn cut(&self) {
         self.0.connection.fetch_add(1, Ordering::SeqCst);
         *self.0.lanes.lock().unwrap() = Lanes::default();
-        let listeners: Vec<_> =
-            self.0.listeners.lock().unwrap().iter().map(|(_, relay)| relay.clone()).collect();
+        let listeners: Vec<_> = self
+            .0
+            .listeners
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|(_, relay)| relay.clone())
+            .collect();
         for listener in listeners.iter().filter_map(Weak::upgrade) {
             listener.interrupted();
         }
@@ -94,7 +113,10 @@ impl Shared {
     async fn is_read_late(&self) -> bool {
         let (is_read, late) = {
             let mut random = self.random.lock().unwrap();
-            (random.random_bool(0.5), Duration::from_millis(random.random_range(0..4_000)))
+            (
+                random.random_bool(0.5),
+                Duration::from_millis(random.random_range(0..4_000)),
+            )
         };
         if is_read {
             self.clock.sleep_until(self.clock.now() + late).await;
@@ -133,7 +155,9 @@ impl Shared {
                 let _ = answer.send(applied_answer);
             }
         });
-        answered.await.unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
+        answered
+            .await
+            .unwrap_or_else(|_| Err(NodeFault::disconnected("the connection broke")))
     }
 }
 
@@ -146,7 +170,9 @@ struct Relay {
 
 impl Relay {
     fn later(&self, push: impl FnOnce(&dyn Listener) + Send + 'static) {
-        let Some(route) = self.route.upgrade() else { return };
+        let Some(route) = self.route.upgrade() else {
+            return;
+        };
         let (at, connection) = (route.to_client(), route.connection.load(Ordering::SeqCst));
         let to = self.to.clone();
         tokio::spawn(async move {

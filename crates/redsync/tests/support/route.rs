@@ -18,7 +18,14 @@ impl Route {
         let server = RedisServer::start();
         let proxy = Proxy::before(&server);
         let redsync = over([proxy.url()]);
-        redsync.check_nodes().await.expect("the testkit's server answers");
-        Self { redsync, proxy, server }
+        redsync
+            .check_nodes()
+            .await
+            .expect("the testkit's server answers");
+        Self {
+            redsync,
+            proxy,
+            server,
+        }
     }
 }

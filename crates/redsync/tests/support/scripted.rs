@@ -1,8 +1,8 @@
 //! A node whose requests a test can delay, fail and count.
 //!
-//! Each request that changes the node goes to the script for its kind, with a future that applies it. The
-//! client gets the node's answer when the script ends, or the script's fault. Without a script, the node
-//! answers at once.
+//! Each request that changes the node goes to the script for its kind, with a future that applies
+//! it. The client gets the node's answer when the script ends, or the script's fault. Without a
+//! script, the node answers at once.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -13,8 +13,8 @@ use std::time::Duration;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::inspect::Search;
 use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, Listed, Listener, Look, MemoryNode, Node,
-    NodeFault, Page, Place, Released, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, Listed, Listener, Look,
+    MemoryNode, Node, NodeFault, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 use tokio::sync::oneshot;
@@ -38,7 +38,13 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: &[Self] = &[Self::Acquire, Self::Extend, Self::Enter, Self::Yield, Self::Release];
+    pub(crate) const ALL: &[Self] = &[
+        Self::Acquire,
+        Self::Extend,
+        Self::Enter,
+        Self::Yield,
+        Self::Release,
+    ];
     /// The two ways to ask for a lock.
     pub(crate) const LOCK: &[Self] = &[Self::Acquire, Self::Enter];
 }
@@ -82,19 +88,29 @@ impl Scripted {
     }
 
     pub(crate) fn around(node: impl Node, clock: impl Clock) -> Self {
-        Self { direct: Arc::new(node), clock: Arc::new(clock), state: Arc::default() }
+        Self {
+            direct: Arc::new(node),
+            clock: Arc::new(clock),
+            state: Arc::default(),
+        }
     }
 
     /// Replaces the script for further requests of these kinds.
-    pub(crate) fn on<F>(&self, kinds: &[Kind], script: impl Fn(&Request, Apply) -> F + Send + Sync + 'static)
-    where
+    pub(crate) fn on<F>(
+        &self,
+        kinds: &[Kind],
+        script: impl Fn(&Request, Apply) -> F + Send + Sync + 'static,
+    ) where
         F: Future<Output = Result<(), NodeFault>> + Send + 'static,
     {
         let script: Script = Arc::new(move |request, apply| Box::pin(script(request, apply)));
-        self.state().scripts.extend(kinds.iter().map(|kind| (*kind, Arc::clone(&script))));
+        self.state()
+            .scripts
+            .extend(kinds.iter().map(|kind| (*kind, Arc::clone(&script))));
     }
 
-    /// Lets the node say that another server may take its place, and never since when it is the primary.
+    /// Lets the node say that another server may take its place, and never since when it is the
+    /// primary.
     pub(crate) fn hangs_in_a_failover(&self) {
         let mut state = self.state();
         state.may_fail_over = true;
@@ -116,17 +132,24 @@ impl Scripted {
 
     /// Fails requests so that the client knows that the node did not apply them.
     pub(crate) fn refuses_connection(&self, kinds: &[Kind]) {
-        self.on(kinds, |_, _| ready(Err(NodeFault::unreachable("the test makes it fail"))));
+        self.on(kinds, |_, _| {
+            ready(Err(NodeFault::unreachable("the test makes it fail")))
+        });
     }
 
     /// Fails requests so that the client cannot know whether the node applied them.
     pub(crate) fn disconnects(&self, kinds: &[Kind]) {
-        self.on(kinds, |_, _| ready(Err(NodeFault::disconnected("the test makes it fail"))));
+        self.on(kinds, |_, _| {
+            ready(Err(NodeFault::disconnected("the test makes it fail")))
+        });
     }
 
     /// Applies each request only when its `pause` is over.
-    pub(crate) fn applies_after<F>(&self, kinds: &[Kind], pause: impl Fn() -> F + Send + Sync + 'static)
-    where
+    pub(crate) fn applies_after<F>(
+        &self,
+        kinds: &[Kind],
+        pause: impl Fn() -> F + Send + Sync + 'static,
+    ) where
         F: Future + Send + 'static,
     {
         self.on(kinds, move |_, apply| {
@@ -139,8 +162,11 @@ impl Scripted {
     }
 
     /// Applies each request at once, and answers when its `pause` is over.
-    pub(crate) fn answers_after<F>(&self, kinds: &[Kind], pause: impl Fn() -> F + Send + Sync + 'static)
-    where
+    pub(crate) fn answers_after<F>(
+        &self,
+        kinds: &[Kind],
+        pause: impl Fn() -> F + Send + Sync + 'static,
+    ) where
         F: Future + Send + 'static,
     {
         self.on(kinds, move |_, apply| {
@@ -163,7 +189,9 @@ impl Scripted {
     /// Counts the uptime from now. The leases stay.
     pub(crate) fn restart(&self) {
         let (clock, since) = (Arc::clone(&self.clock), self.clock.now());
-        self.reports_uptime(move || ready(Ok(Uptime::AtLeast(clock.now().saturating_since(since)))));
+        self.reports_uptime(move || {
+            ready(Ok(Uptime::AtLeast(clock.now().saturating_since(since))))
+        });
     }
 
     /// Answers each search with `locks`.
@@ -181,7 +209,12 @@ impl Scripted {
 
     /// Returns the requests of these kinds so far, in order.
     pub(crate) fn requests(&self, kinds: &[Kind]) -> Vec<Request> {
-        self.state().requests.iter().filter(|request| kinds.contains(&request.kind)).cloned().collect()
+        self.state()
+            .requests
+            .iter()
+            .filter(|request| kinds.contains(&request.kind))
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn count(&self, kind: Kind) -> usize {
@@ -189,8 +222,19 @@ impl Scripted {
     }
 
     fn request(&self, kind: Kind, claim: &Claim, places: &[Place]) -> Request {
-        let (name, token, is_fenced) = (claim.name.clone(), claim.token.clone(), claim.fence.is_some());
-        Request { kind, sent: self.clock.now(), name, token, is_fenced, places: places.to_vec() }
+        let (name, token, is_fenced) = (
+            claim.name.clone(),
+            claim.token.clone(),
+            claim.fence.is_some(),
+        );
+        Request {
+            kind,
+            sent: self.clock.now(),
+            name,
+            token,
+            is_fenced,
+            places: places.to_vec(),
+        }
     }
 
     fn run<T: Send + 'static, F>(
@@ -203,13 +247,20 @@ impl Scripted {
     {
         let asking = ask(Arc::clone(&self.direct));
         self.state().requests.push(request.clone());
-        let Some(script) = self.state().scripts.get(&request.kind).cloned() else { return Box::pin(asking) };
+        let Some(script) = self.state().scripts.get(&request.kind).cloned() else {
+            return Box::pin(asking);
+        };
         let (sender, mut answer) = oneshot::channel();
         // The caller may have dropped its request.
-        let script = script(request, Box::pin(async { asking.await.map(|answer| _ = sender.send(answer)) }));
+        let script = script(
+            request,
+            Box::pin(async { asking.await.map(|answer| _ = sender.send(answer)) }),
+        );
         Box::pin(async move {
             script.await?;
-            Ok(answer.try_recv().expect("a script that succeeds has applied the request"))
+            Ok(answer
+                .try_recv()
+                .expect("a script that succeeds has applied the request"))
         })
     }
 
@@ -245,7 +296,9 @@ impl Node for Scripted {
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
         let (request, claim) = (self.request(Kind::Extend, claim, &[]), claim.clone());
-        self.run(&request, |node| async move { node.extend(&claim, if_free).await })
+        self.run(&request, |node| async move {
+            node.extend(&claim, if_free).await
+        })
     }
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
@@ -262,7 +315,9 @@ impl Node for Scripted {
     fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
         let request = self.request(Kind::Yield, &place.claim, std::slice::from_ref(place));
         let (client, place) = (client.clone(), place.clone());
-        self.run(&request, |node| async move { node.yield_lease(&client, &place).await })
+        self.run(&request, |node| async move {
+            node.yield_lease(&client, &place).await
+        })
     }
 
     fn release<'a>(
@@ -272,10 +327,17 @@ impl Node for Scripted {
         succession: Succession,
     ) -> Answer<'a, Released> {
         let (name, token, sent) = (name.clone(), token.clone(), self.clock.now());
-        let request =
-            Request { kind: Kind::Release, sent, name, token, is_fenced: false, places: Vec::new() };
+        let request = Request {
+            kind: Kind::Release,
+            sent,
+            name,
+            token,
+            is_fenced: false,
+            places: Vec::new(),
+        };
         self.run(&request.clone(), |node| async move {
-            node.release(&request.name, &request.token, succession).await
+            node.release(&request.name, &request.token, succession)
+                .await
         })
     }
 

@@ -12,8 +12,8 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::DEADLINE;
 
-/// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and may be a
-/// second late.
+/// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and
+/// may be a second late.
 pub(crate) const RENEWED: Duration = Duration::from_millis(1_500);
 
 /// How late the library may wake a task that waits for a loss.
@@ -37,11 +37,11 @@ pub(crate) fn await_later_ends(valid_until: impl Fn() -> Instant) {
     }
 }
 
-/// Runs `end`, which drops a runtime, or a guard without one. Fails unless its releases have come to an end
-/// by then, as `is_done` tells.
+/// Runs `end`, which drops a runtime, or a guard without one. Fails unless its releases have come
+/// to an end by then, as `is_done` tells.
 ///
-/// Such a drop waits for 400 ms at most. If it has used them up, as on a busy machine, the releases may come
-/// later.
+/// Such a drop waits for 400 ms at most. If it has used them up, as on a busy machine, the releases
+/// may come later.
 #[track_caller]
 pub(crate) fn assert_done_after(end: impl FnOnce(), is_done: impl Fn() -> bool) {
     let began = std::time::Instant::now();
@@ -59,8 +59,9 @@ pub(crate) const END_WAIT: Duration = Duration::from_millis(400);
 
 /// Awaits the loss of a guard. Fails if the signal completes early, or if it wakes its task late.
 ///
-/// One thread serves all timers of the system clock, in the order of their deadlines. So the signal is late
-/// only if a timer for [`ON_TIME`] after the guard's end fires first. A stall of the machine delays both.
+/// One thread serves all timers of the system clock, in the order of their deadlines. So the signal
+/// is late only if a timer for [`ON_TIME`] after the guard's end fires first. A stall of the
+/// machine delays both.
 pub(crate) async fn lost_on_time(guard: &Guard) -> Lost {
     let mut signal = pin!(guard.lost());
     let began = SystemClock.now();
@@ -69,15 +70,29 @@ pub(crate) async fn lost_on_time(guard: &Guard) -> Lost {
         let waker = |source| Waker::from(Arc::new(Reporter(source, sender.clone())));
         let (end, polled) = (guard.valid_until(), SystemClock.now());
         assert!(polled < began + DEADLINE, "the guard is not lost");
-        if let Poll::Ready(lost) = signal.as_mut().poll(&mut Context::from_waker(&waker(Source::Signal))) {
-            assert!(SystemClock.now() >= guard.valid_until(), "the loss was reported before valid_until");
+        if let Poll::Ready(lost) = signal
+            .as_mut()
+            .poll(&mut Context::from_waker(&waker(Source::Signal)))
+        {
+            assert!(
+                SystemClock.now() >= guard.valid_until(),
+                "the loss was reported before valid_until"
+            );
             return lost;
         }
         let end = end.max(guard.valid_until());
         assert!(polled < end, "the signal is pending after valid_until");
         let mut timer = SystemClock.sleep_until(end.max(SystemClock.now()) + ON_TIME);
-        if timer.as_mut().poll(&mut Context::from_waker(&waker(Source::Timer))).is_pending() {
-            assert_eq!(woken.recv().await, Some(Source::Signal), "the signal is late");
+        if timer
+            .as_mut()
+            .poll(&mut Context::from_waker(&waker(Source::Timer)))
+            .is_pending()
+        {
+            assert_eq!(
+                woken.recv().await,
+                Some(Source::Signal),
+                "the signal is late"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Collects the library's warnings.
 //!
-//! One subscriber serves the whole process. With a subscriber for one thread, `tracing` may cache that
-//! nothing listens to an event, if another test's thread emits it first.
+//! One subscriber serves the whole process. With a subscriber for one thread, `tracing` may cache
+//! that nothing listens to an event, if another test's thread emits it first.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -19,7 +19,8 @@ pub(crate) fn warnings_during(action: impl FnOnce()) -> Vec<String> {
     MESSAGES.take().unwrap()
 }
 
-/// Returns the warnings of all threads since the first call of a function of this file, each with its fields.
+/// Returns the warnings of all threads since the first call of a function of this file, each with
+/// its fields.
 pub(crate) fn all_warnings() -> Vec<String> {
     subscribe();
     ALL.lock().unwrap().clone()
@@ -50,7 +51,10 @@ impl Subscriber for Warnings {
             if field.name() == "message" {
                 // A thread that is ending may have dropped its variable.
                 let _ = MESSAGES.try_with(|messages| {
-                    messages.borrow_mut().iter_mut().for_each(|messages| messages.push(format!("{value:?}")));
+                    messages
+                        .borrow_mut()
+                        .iter_mut()
+                        .for_each(|messages| messages.push(format!("{value:?}")));
                 });
             }
         });

@@ -1,8 +1,8 @@
 //! Child processes that wait for locks on command and report each step.
 //!
-//! A worker is this test binary again and runs only the test `worker`. It reads commands from its standard
-//! input and writes events to its standard output, with times by the clock that all processes share. It ends
-//! with its input; the parent kills and reaps it.
+//! A worker is this test binary again and runs only the test `worker`. It reads commands from its
+//! standard input and writes events to its standard output, with times by the clock that all
+//! processes share. It ends with its input; the parent kills and reaps it.
 
 use std::env;
 use std::fmt::Display;
@@ -42,7 +42,13 @@ pub(crate) struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// Waits for `name` and releases the lock at once.
     pub(crate) const fn new(number: usize, name: &'a str) -> Self {
-        Self { number, name, hold: Duration::ZERO, expiry: Duration::from_secs(8), renew: true }
+        Self {
+            number,
+            name,
+            hold: Duration::ZERO,
+            expiry: Duration::from_secs(8),
+            renew: true,
+        }
     }
 
     pub(crate) const fn holding_for(self, hold: Duration) -> Self {
@@ -54,7 +60,10 @@ impl<'a> Entry<'a> {
     }
 
     pub(crate) const fn unrenewed(self) -> Self {
-        Self { renew: false, ..self }
+        Self {
+            renew: false,
+            ..self
+        }
     }
 }
 
@@ -100,9 +109,16 @@ impl Fleet {
     pub(crate) fn start(workers: usize, servers: &[RedisServer]) -> Self {
         let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
         let (sender, events) = channel();
-        let mut fleet = Self { workers: Vec::new(), events, sender, log: Vec::new() };
+        let mut fleet = Self {
+            workers: Vec::new(),
+            events,
+            sender,
+            log: Vec::new(),
+        };
         for _ in 0..workers {
-            fleet.workers.push(Worker::start(&urls.join(" "), fleet.sender.clone()));
+            fleet
+                .workers
+                .push(Worker::start(&urls.join(" "), fleet.sender.clone()));
         }
         fleet.receive_until("all workers are connected", DEADLINE, |log| {
             of(log, What::Ready).count() == workers
@@ -122,8 +138,18 @@ impl Fleet {
 
     /// Starts a wait in `worker`.
     pub(crate) fn start_wait(&mut self, worker: usize, entry: Entry<'_>) {
-        let Entry { number, name, hold, expiry, renew } = entry;
-        let command = format!("{number} {name} {} {} {renew}", hold.as_micros(), expiry.as_millis());
+        let Entry {
+            number,
+            name,
+            hold,
+            expiry,
+            renew,
+        } = entry;
+        let command = format!(
+            "{number} {name} {} {} {renew}",
+            hold.as_micros(),
+            expiry.as_millis()
+        );
         writeln!(self.workers[worker].commands, "{command}").expect("the worker listens");
     }
 
@@ -137,9 +163,17 @@ impl Fleet {
     ) {
         let end = Instant::now() + within;
         while !is_enough(&self.log) {
-            match self.events.recv_timeout(end.saturating_duration_since(Instant::now())) {
+            match self
+                .events
+                .recv_timeout(end.saturating_duration_since(Instant::now()))
+            {
                 Ok(event) => {
-                    assert!(event.what != What::Failed, "waiter {}: {}", event.number, event.text);
+                    assert!(
+                        event.what != What::Failed,
+                        "waiter {}: {}",
+                        event.number,
+                        event.text
+                    );
                     self.log.push(event);
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -192,10 +226,12 @@ impl Fleet {
             }
             std::fs::read_dir(format!("/proc/{}/task", child.id())).is_ok_and(|mut threads| {
                 threads.all(|thread| {
-                    let stat = thread.and_then(|thread| std::fs::read_to_string(thread.path().join("stat")));
+                    let stat = thread
+                        .and_then(|thread| std::fs::read_to_string(thread.path().join("stat")));
                     // The state follows the name in parentheses.
                     stat.is_ok_and(|stat| {
-                        stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
+                        stat.rsplit_once(") ")
+                            .is_some_and(|(_, rest)| rest.starts_with('T'))
                     })
                 })
             })
@@ -221,7 +257,9 @@ pub(crate) fn of(log: &[Event], what: What) -> impl Iterator<Item = &Event> {
 
 /// Returns when a waiter reached this step.
 pub(crate) fn when(log: &[Event], what: What, number: usize) -> Option<redsync::clock::Instant> {
-    of(log, what).find(|event| event.number == number).map(|event| event.at)
+    of(log, what)
+        .find(|event| event.number == number)
+        .map(|event| event.at)
 }
 
 /// Fails if a waiter held the lock before the previous holder started to release it.
@@ -248,7 +286,13 @@ struct Worker {
 impl Worker {
     fn start(urls: &str, sender: Sender<Event>) -> Self {
         let mut child = Command::new(env::current_exe().expect("this is a program"))
-            .args(["--exact", "support::workers::worker", "--ignored", "--nocapture", "--test-threads=1"])
+            .args([
+                "--exact",
+                "support::workers::worker",
+                "--ignored",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .env(WORKER, urls)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -257,7 +301,11 @@ impl Worker {
         let commands = child.stdin.take().expect("the pipe was requested");
         let answers = BufReader::new(child.stdout.take().expect("the pipe was requested"));
         thread::spawn(move || {
-            for event in answers.lines().map_while(Result::ok).filter_map(|line| parsed(&line)) {
+            for event in answers
+                .lines()
+                .map_while(Result::ok)
+                .filter_map(|line| parsed(&line))
+            {
                 if sender.send(event).is_err() {
                     return;
                 }
@@ -267,7 +315,8 @@ impl Worker {
     }
 
     fn end(&mut self) {
-        // Both calls return an error if the process is already reaped. SIGKILL also ends a stopped process.
+        // Both calls return an error if the process is already reaped. SIGKILL also ends a stopped
+        // process.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -291,7 +340,12 @@ fn parsed(line: &str) -> Option<Event> {
     };
     let number = words.next()?.parse().ok()?;
     let at = redsync::clock::Instant::from_nanos(words.next()?.parse().ok()?);
-    Some(Event { what, number, at, text: words.next().unwrap_or_default().to_owned() })
+    Some(Event {
+        what,
+        number,
+        at,
+        text: words.next().unwrap_or_default().to_owned(),
+    })
 }
 
 /// The body of the test `worker`. Does nothing unless this process is a worker.
@@ -307,15 +361,27 @@ fn worker() {
         // The parent has ended.
         std::process::exit(0);
     });
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("the system starts threads").block_on(work(&urls, received));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
+    runtime
+        .expect("the system starts threads")
+        .block_on(work(&urls, received));
 }
 
 async fn work(urls: &str, mut received: mpsc::UnboundedReceiver<String>) {
     let redsync = over(urls.split(' ').map(str::to_owned));
-    redsync.check_nodes().await.expect("the testkit's servers answer");
-    let first = urls.split(' ').next().and_then(|url| url.strip_prefix("redis://"));
-    let records = Client::connect(first.expect("a plain URL")).expect("the testkit's servers answer");
+    redsync
+        .check_nodes()
+        .await
+        .expect("the testkit's servers answer");
+    let first = urls
+        .split(' ')
+        .next()
+        .and_then(|url| url.strip_prefix("redis://"));
+    let records =
+        Client::connect(first.expect("a plain URL")).expect("the testkit's servers answer");
     let records = Arc::new(Mutex::new(records));
     say("ready", 0, SystemClock.now(), "");
     while let Some(command) = received.recv().await {
@@ -323,19 +389,30 @@ async fn work(urls: &str, mut received: mpsc::UnboundedReceiver<String>) {
     }
 }
 
-/// Starts a wait. The ticket is drawn when this returns, so the tickets of one worker have the order of its
-/// commands.
+/// Starts a wait. The ticket is drawn when this returns, so the tickets of one worker have the
+/// order of its commands.
 fn begin(redsync: &Redsync, records: &Arc<Mutex<Client>>, command: &str) {
     let words: Vec<&str> = command.split(' ').collect();
-    let [number, name, hold, expiry, renew] = words[..] else { panic!("invalid command: {command:?}") };
+    let [number, name, hold, expiry, renew] = words[..] else {
+        panic!("invalid command: {command:?}")
+    };
     let number: usize = number.parse().unwrap();
-    let (hold, name) = (Duration::from_micros(hold.parse().unwrap()), name.to_owned());
+    let (hold, name) = (
+        Duration::from_micros(hold.parse().unwrap()),
+        name.to_owned(),
+    );
     let expiry = Duration::from_millis(expiry.parse().unwrap());
-    let mutex = redsync.mutex(&name).expiry(expiry).timeout_factor(0.25).renew(renew == "true");
+    let mutex = redsync
+        .mutex(&name)
+        .expiry(expiry)
+        .timeout_factor(0.25)
+        .renew(renew == "true");
     let mut waiting: Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>> =
         Box::pin(async move { mutex.lock().await });
     let entered = SystemClock.now();
-    let first = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    let first = waiting
+        .as_mut()
+        .poll(&mut Context::from_waker(Waker::noop()));
     say("entered", number, entered, "");
     let records = Arc::clone(records);
     tokio::spawn(async move {
@@ -375,5 +452,9 @@ pub(crate) fn list_of(name: &str) -> String {
 
 fn say(what: &str, number: usize, at: redsync::clock::Instant, text: impl Display) {
     // Writing fails if the parent has ended.
-    let _ = writeln!(std::io::stdout().lock(), "\n@{what} {number} {} {text}", at.as_nanos());
+    let _ = writeln!(
+        std::io::stdout().lock(),
+        "\n@{what} {number} {} {text}",
+        at.as_nanos()
+    );
 }

@@ -1,5 +1,5 @@
-//! Completion scripts. After the lock's name, `redsync run`, `lead` and `once` complete a command as the
-//! shell would.
+//! Completion scripts. After the lock's name, `redsync run`, `lead` and `once` complete a command
+//! as the shell would.
 
 use std::fmt::Write;
 
@@ -22,15 +22,17 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 fn bash() -> String {
     let script = generated(shells::Bash);
     // The last lines register the function that completes.
-    let Some((functions, registration)) = script.rsplit_once("\nif [[") else { return script };
+    let Some((functions, registration)) = script.rsplit_once("\nif [[") else {
+        return script;
+    };
     let registration = registration.replace("-F _redsync ", "-F _redsync_or_command ");
     let run = include_str!("run.bash").replace(WITH_VALUES, &options_with_values("|"));
     format!("{functions}{run}\nif [[{registration}")
 }
 
 fn zsh() -> String {
-    // `*:::` passes only the words after the command's first one, so the script puts that word back in front.
-    // Directly after a `--`, it passes the first word too.
+    // `*:::` passes only the words after the command's first one, so the script puts that word back
+    // in front. Directly after a `--`, it passes the first word too.
     let command = "'*::command -- The command and its arguments:_default'";
     generated(shells::Zsh).replace(command, include_str!("run.zsh").trim_end())
 }
@@ -51,7 +53,10 @@ fn generated(shell: impl Generator) -> String {
 fn options_with_values(separator: &str) -> String {
     let mut all = Cli::command();
     all.build();
-    let arguments = all.find_subcommand("once").into_iter().flat_map(Command::get_opts);
+    let arguments = all
+        .find_subcommand("once")
+        .into_iter()
+        .flat_map(Command::get_opts);
     let mut options = String::new();
     for argument in arguments.filter(|argument| argument.get_action().takes_values()) {
         if let Some(short) = argument.get_short() {

@@ -1,5 +1,5 @@
-//! The checkup of one node for `doctor`. The library examines a server; a local store is tested by taking a
-//! lock in it.
+//! The checkup of one node for `doctor`. The library examines a server; a local store is tested by
+//! taking a lock in it.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -20,7 +20,10 @@ use crate::store::nodes::{self, Nodes};
 use crate::sys::network_file_system;
 
 /// A node to check.
-#[allow(clippy::large_enum_variant, reason = "there is one for each node; the sizes depend on the system")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "there is one for each node; the sizes depend on the system"
+)]
 pub(crate) enum Target {
     Server(RedisNode),
     /// A file on this machine.
@@ -49,7 +52,11 @@ impl Target {
             }
         };
         let redsync = Redsync::new(node)?;
-        Ok(vec![Self::Store { name: store.to_string(), path: store.path, redsync }])
+        Ok(vec![Self::Store {
+            name: store.to_string(),
+            path: store.path,
+            redsync,
+        }])
     }
 
     fn open(url: &str) -> Result<Self, Failure> {
@@ -57,7 +64,11 @@ impl Target {
         // Refuses every URL that other commands refuse.
         let redsync = Redsync::builder().urls([url]).build()?;
         match SqliteNode::open(url) {
-            Ok(node) => Ok(Self::Store { name: node.to_string(), path: node.path().to_owned(), redsync }),
+            Ok(node) => Ok(Self::Store {
+                name: node.to_string(),
+                path: node.path().to_owned(),
+                redsync,
+            }),
             Err(_) => Ok(Self::Server(RedisNode::open(url).map_err(Error::from)?)),
         }
     }
@@ -83,17 +94,25 @@ impl Target {
                     return Checkup::failed(node.to_string(), fault.into());
                 }
                 let examined =
-                    tokio::time::timeout(LIMIT, node.examine(expiry, max_expiry, restart_guard)).await;
+                    tokio::time::timeout(LIMIT, node.examine(expiry, max_expiry, restart_guard))
+                        .await;
                 match examined {
                     Ok(Ok(examination)) => Checkup::of_server(node.to_string(), examination),
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
                     Err(_) => {
                         let message = format!("it stopped answering, and was given {LIMIT:?}");
-                        Checkup::failed(node.to_string(), Finding::new(Severity::Error, "timeout", message))
+                        Checkup::failed(
+                            node.to_string(),
+                            Finding::new(Severity::Error, "timeout", message),
+                        )
                     }
                 }
             }
-            Self::Store { name, path, redsync } => match take_a_lock(&redsync).await {
+            Self::Store {
+                name,
+                path,
+                redsync,
+            } => match take_a_lock(&redsync).await {
                 Ok(()) => Checkup::of_store(name, &path),
                 Err(error) => Checkup::failed(
                     name,
@@ -110,8 +129,14 @@ impl Target {
 /// Takes a lock of its own in a store, and releases it. A store may be read-only or full.
 async fn take_a_lock(redsync: &Redsync) -> Result<(), Error> {
     redsync.check_nodes().await?;
-    let mutex = redsync.mutex(format!("redsync-doctor:{}", std::process::id())).renew(false);
-    match mutex.timeout_factor(nodes::LOCAL_TIMEOUT_FACTOR).try_lock().await? {
+    let mutex = redsync
+        .mutex(format!("redsync-doctor:{}", std::process::id()))
+        .renew(false);
+    match mutex
+        .timeout_factor(nodes::LOCAL_TIMEOUT_FACTOR)
+        .try_lock()
+        .await?
+    {
         Some(guard) => guard.unlock().await,
         None => Ok(()),
     }
@@ -139,7 +164,14 @@ pub(crate) struct Checkup {
 
 impl Checkup {
     fn of_server(node: String, examination: Examination) -> Self {
-        let Examination { server, run_id, uptime, round_trip, clock_ahead_micros, .. } = examination;
+        let Examination {
+            server,
+            run_id,
+            uptime,
+            round_trip,
+            clock_ahead_micros,
+            ..
+        } = examination;
         let round_trip = round_trip.as_secs_f64() * 1000.0;
         let facts_in_json = json!({
             "server": server,
@@ -163,10 +195,15 @@ impl Checkup {
 
     fn of_store(node: String, path: &Path) -> Self {
         let file = fs::metadata(path).ok();
-        let mode = file.as_ref().map(|file| format!("{:04o}", file.mode() & 0o7777));
+        let mode = file
+            .as_ref()
+            .map(|file| format!("{:04o}", file.mode() & 0o7777));
         let disk = rustix::fs::statvfs(path).ok();
         let free = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let facts = [mode.as_ref().map(|mode| format!("mode {mode}")), free.map(in_bytes)];
+        let facts = [
+            mode.as_ref().map(|mode| format!("mode {mode}")),
+            free.map(in_bytes),
+        ];
         let is_full = free.is_some_and(|free| free < STORE_SIZE);
         let full = is_full.then(|| {
             let message = "its disk is almost full, so it may refuse new locks";
@@ -177,7 +214,10 @@ impl Checkup {
             Finding::new(Severity::Warning, "network_disk", message).with_fix(ON_A_LOCAL_DISK)
         });
         Self {
-            identity: file.map_or_else(|| node.clone(), |file| format!("{}:{}", file.dev(), file.ino())),
+            identity: file.map_or_else(
+                || node.clone(),
+                |file| format!("{}:{}", file.dev(), file.ino()),
+            ),
             node,
             is_store: true,
             clock_ahead_micros: None,
@@ -203,7 +243,8 @@ impl Checkup {
 
     pub(crate) fn add(&mut self, finding: Finding) {
         self.findings.push(finding);
-        self.findings.sort_by_key(|finding| Reverse(finding.severity));
+        self.findings
+            .sort_by_key(|finding| Reverse(finding.severity));
     }
 
     /// How bad the worst finding is.
@@ -240,12 +281,18 @@ impl fmt::Display for Checkup {
         if self.findings.is_empty() {
             return f.write_str(": ok");
         }
-        self.findings.iter().try_for_each(|finding| write!(f, "\n{}", finding_in_text(finding)))
+        self.findings
+            .iter()
+            .try_for_each(|finding| write!(f, "\n{}", finding_in_text(finding)))
     }
 }
 
 pub(crate) fn finding_in_text(finding: &Finding) -> String {
-    let fix = finding.fix.as_ref().map(|fix| format!("\n    fix: {fix}")).unwrap_or_default();
+    let fix = finding
+        .fix
+        .as_ref()
+        .map(|fix| format!("\n    fix: {fix}"))
+        .unwrap_or_default();
     format!("  {}: {}{fix}", name(finding.severity), finding.message)
 }
 

@@ -1,5 +1,6 @@
-//! `doctor`: whether clients can take locks on the nodes, and what to change. It checks all nodes at once
-//! (`checkup`), compares their identities and clocks, and derives a verdict by the majority rule.
+//! `doctor`: whether clients can take locks on the nodes, and what to change. It checks all nodes
+//! at once (`checkup`), compares their identities and clocks, and derives a verdict by the majority
+//! rule.
 
 mod checkup;
 
@@ -25,18 +26,32 @@ use crate::store::settings::Settings;
 
 pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
     let named = nodes::nodes(given)?;
-    let source = if let Nodes::Urls(_, source) = &named { Some(source.to_string()) } else { None };
+    let source = if let Nodes::Urls(_, source) = &named {
+        Some(source.to_string())
+    } else {
+        None
+    };
     let settings = Settings::of(given, &named, report)?;
     let targets = Target::all(&named, report)?;
     // The same defaults as for a lock.
     let may_fail_over = targets.iter().any(Target::may_fail_over);
-    let restart_guard = settings.restart_guard.unwrap_or(targets.len() > 1 || may_fail_over);
+    let restart_guard = settings
+        .restart_guard
+        .unwrap_or(targets.len() > 1 || may_fail_over);
     // The expiry of the next client is unknown. Assumes the default.
     let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
-    let max_expiry = settings.max_expiry.or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
-    let max_expiry = max_expiry.map(Expiry::new).transpose().map_err(Error::from)?;
+    let max_expiry = settings
+        .max_expiry
+        .or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
+    let max_expiry = max_expiry
+        .map(Expiry::new)
+        .transpose()
+        .map_err(Error::from)?;
     let check = |(number, target): (usize, Target)| async move {
-        (number, target.check(expiry, max_expiry, restart_guard).await)
+        (
+            number,
+            target.check(expiry, max_expiry, restart_guard).await,
+        )
     };
     let checks: JoinSet<_> = targets.into_iter().enumerate().map(check).collect();
     let mut checked = checks.join_all().await;
@@ -48,7 +63,11 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     if nodes.iter().any(|node| !node.is_store) {
         this_machine.extend(fast_slewing(&chrony_settings()));
     }
-    let (mut exit, verdict) = if has_duplicates { refused() } else { verdict(&nodes) };
+    let (mut exit, verdict) = if has_duplicates {
+        refused()
+    } else {
+        verdict(&nodes)
+    };
     if let Nodes::Urls(urls, Source::File(file)) = &named
         && let Some(warning) = file.exposed_password(urls)
     {
@@ -68,8 +87,10 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
 
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || has_warnings {
-        let heading =
-            source.iter().map(|source| format!("nodes from {source}")).chain(settings.summary(&named));
+        let heading = source
+            .iter()
+            .map(|source| format!("nodes from {source}"))
+            .chain(settings.summary(&named));
         let heading: String = heading.map(|line| line + "\n").collect();
         let text = heading + &in_text(&nodes, &this_machine, &verdict, report.quiet);
         report.result(text, || {
@@ -94,9 +115,15 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
 /// With `quiet`, leaves out everything that is no warning.
 fn in_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
     let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
-    let mut blocks: Vec<String> = nodes.iter().filter(is_shown).map(ToString::to_string).collect();
-    let mut findings =
-        this_machine.iter().filter(|finding| !quiet || finding.severity >= Severity::Warning).peekable();
+    let mut blocks: Vec<String> = nodes
+        .iter()
+        .filter(is_shown)
+        .map(ToString::to_string)
+        .collect();
+    let mut findings = this_machine
+        .iter()
+        .filter(|finding| !quiet || finding.severity >= Severity::Warning)
+        .peekable();
     if findings.peek().is_some() {
         blocks.push("this machine".to_owned());
         blocks.extend(findings.map(finding_in_text));
@@ -107,7 +134,10 @@ fn in_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bo
 
 /// Every other command refuses to work with such nodes.
 fn refused() -> (Exit, String) {
-    (Exit::Usage, "no lock can be taken: a server is listed twice".to_owned())
+    (
+        Exit::Usage,
+        "no lock can be taken: a server is listed twice".to_owned(),
+    )
 }
 
 /// Returns the exit code, and whether clients can take locks.
@@ -119,56 +149,94 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
             "the store can keep locks, for this machine only".to_owned()
         }
         1 => "the node can keep locks".to_owned(),
-        _ => format!("{} of {total} nodes can keep locks; a majority is {majority}", able.len()),
+        _ => format!(
+            "{} of {total} nodes can keep locks; a majority is {majority}",
+            able.len()
+        ),
     };
-    let mut waits: Vec<Duration> = able.iter().map(|node| node.withheld_for.unwrap_or_default()).collect();
+    let mut waits: Vec<Duration> = able
+        .iter()
+        .map(|node| node.withheld_for.unwrap_or_default())
+        .collect();
     waits.sort_unstable();
     // The votes of a majority count after the longest wait among its nodes.
     match waits.get(majority - 1).copied() {
-        None if total == 1 => (Exit::needing(remedy(nodes)), "no lock can be taken".to_owned()),
-        None => (Exit::needing(remedy(nodes)), format!("no lock can be taken: {count}")),
+        None if total == 1 => (
+            Exit::needing(remedy(nodes)),
+            "no lock can be taken".to_owned(),
+        ),
+        None => (
+            Exit::needing(remedy(nodes)),
+            format!("no lock can be taken: {count}"),
+        ),
         Some(Duration::ZERO) => {
-            let is_fine = nodes.iter().all(|node| node.severity() < Some(Severity::Warning));
-            (if is_fine { Exit::Success } else { Exit::Failure }, count)
+            let is_fine = nodes
+                .iter()
+                .all(|node| node.severity() < Some(Severity::Warning));
+            (
+                if is_fine {
+                    Exit::Success
+                } else {
+                    Exit::Failure
+                },
+                count,
+            )
         }
         Some(wait) => {
             let wait = in_words(wait);
-            (Exit::NoQuorum, format!("no lock can be taken for another {wait}: nodes have restarted"))
+            (
+                Exit::NoQuorum,
+                format!("no lock can be taken for another {wait}: nodes have restarted"),
+            )
         }
     }
 }
 
 /// What a person has to change first, if the nodes that need no change are no majority.
 fn remedy(nodes: &[Checkup]) -> Option<Remedy> {
-    Remedy::of_too_many(nodes.iter().filter_map(Checkup::remedy), Quorum::of(nodes.len()).ok()?)
+    Remedy::of_too_many(
+        nodes.iter().filter_map(Checkup::remedy),
+        Quorum::of(nodes.len()).ok()?,
+    )
 }
 
-/// Adds an error to each node that is the same server as an earlier one. Returns true if there are any.
+/// Adds an error to each node that is the same server as an earlier one. Returns true if there are
+/// any.
 fn find_duplicates(nodes: &mut [Checkup]) -> bool {
     let mut has_duplicates = false;
     for at in 1..nodes.len() {
         let (earlier, later) = nodes.split_at_mut(at);
         let node = &mut later[0];
         if let Some(other) = earlier.iter().find(|other| other.identity == node.identity) {
-            let message = format!("it is the same server as {}, so redsync takes no locks", other.node);
-            node.add(Finding::new(Severity::Error, "duplicate", message).with_fix("list each server once"));
+            let message = format!(
+                "it is the same server as {}, so redsync takes no locks",
+                other.node
+            );
+            node.add(
+                Finding::new(Severity::Error, "duplicate", message)
+                    .with_fix("list each server once"),
+            );
             has_duplicates = true;
         }
     }
     has_duplicates
 }
 
-/// Adds a warning to each node whose clock differs from this machine's. If the nodes agree with each other,
-/// returns a finding about this machine instead.
+/// Adds a warning to each node whose clock differs from this machine's. If the nodes agree with
+/// each other, returns a finding about this machine instead.
 fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
     // Fences need clocks that are right to the second.
     const TOLERANCE: i64 = 1_000_000;
     const FIX: &str = "synchronise the clocks (NTP)";
     let difference = |ahead: i64| in_words(Duration::from_micros(ahead.unsigned_abs()));
-    let clocks: Vec<i64> = nodes.iter().filter_map(|node| node.clock_ahead_micros).collect();
+    let clocks: Vec<i64> = nodes
+        .iter()
+        .filter_map(|node| node.clock_ahead_micros)
+        .collect();
     let (first, last) = (*clocks.iter().min()?, *clocks.iter().max()?);
     let is_off = |ahead: i64| ahead.saturating_abs() > TOLERANCE;
-    if clocks.len() > 1 && is_off(first) && is_off(last) && last.saturating_sub(first) <= TOLERANCE {
+    if clocks.len() > 1 && is_off(first) && is_off(last) && last.saturating_sub(first) <= TOLERANCE
+    {
         let side = if first > 0 { "behind" } else { "ahead of" };
         let message = format!(
             "its clock is {} {side} all nodes: locks work, but `status` shows wrong times",
@@ -177,7 +245,9 @@ fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
         return Some(Finding::new(Severity::Note, "clock", message).with_fix(FIX));
     }
     for node in nodes {
-        let Some(ahead) = node.clock_ahead_micros.filter(|ahead| is_off(*ahead)) else { continue };
+        let Some(ahead) = node.clock_ahead_micros.filter(|ahead| is_off(*ahead)) else {
+            continue;
+        };
         let (side, effect) = match ahead {
             0.. => ("ahead", "last longer"),
             _ => ("behind", "end early"),
@@ -193,29 +263,48 @@ fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
 
 /// Returns chrony's settings on this machine. Empty without chrony.
 fn chrony_settings() -> String {
-    let more = fs::read_dir("/etc/chrony/conf.d").into_iter().flatten().flatten().map(|file| file.path());
-    let files = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"].map(PathBuf::from).into_iter().chain(more);
-    files.filter_map(|file| fs::read_to_string(file).ok()).collect::<Vec<_>>().join("\n")
+    let more = fs::read_dir("/etc/chrony/conf.d")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path());
+    let files = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"]
+        .map(PathBuf::from)
+        .into_iter()
+        .chain(more);
+    files
+        .filter_map(|file| fs::read_to_string(file).ok())
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
-/// Returns a note if chrony may slew this machine's clock faster than the drift allowance of leases.
+/// Returns a note if chrony may slew this machine's clock faster than the drift allowance of
+/// leases.
 fn fast_slewing(settings: &str) -> Option<Finding> {
-    // The drift allowance is 1 %. The clocks of a client and a node may be off in opposite directions.
+    // The drift allowance is 1 %. The clocks of a client and a node may be off in opposite
+    // directions.
     const MOST: f64 = 5_000.0;
     const USUAL: f64 = 83_333.0;
-    let lines = settings.lines().map(str::trim).filter(|line| !line.is_empty());
-    let mut lines = lines.filter(|line| !line.starts_with(['#', '!', ';', '%'])).peekable();
+    let lines = settings
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
+    let mut lines = lines
+        .filter(|line| !line.starts_with(['#', '!', ';', '%']))
+        .peekable();
     lines.peek()?;
     let mut rates = lines.filter_map(|line| {
         let (name, rate) = line.split_once(char::is_whitespace)?;
-        name.eq_ignore_ascii_case("maxslewrate").then(|| rate.trim().parse().ok())?
+        name.eq_ignore_ascii_case("maxslewrate")
+            .then(|| rate.trim().parse().ok())?
     });
     let rate: f64 = rates.next_back().unwrap_or(USUAL);
     let message = format!(
         "chrony may correct its clock by {:.1} %, and locks allow for 1 %: a lock may end too late here",
         rate / 10_000.0
     );
-    (rate > MOST).then(|| Finding::new(Severity::Note, "slewing", message).with_fix("set maxslewrate 4000"))
+    (rate > MOST)
+        .then(|| Finding::new(Severity::Note, "slewing", message).with_fix("set maxslewrate 4000"))
 }
 
 #[cfg(test)]

@@ -4,21 +4,33 @@ use std::fs;
 
 use rustix::process::Pid;
 
-/// False if this process may signal all others, or if no program that it starts can become another user.
+/// False if this process may signal all others, or if no program that it starts can become another
+/// user.
 pub(crate) fn may_setuid_hinder_signals() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     !may_signal_all(&status) && !is_setuid_ignored(&status)
 }
 
-/// True if the process has another user, group or capabilities than this one. The kernel has then cancelled
-/// its parent-death signal; see PR_SET_PDEATHSIG in prctl(2).
+/// True if the process has another user, group or capabilities than this one. The kernel has then
+/// cancelled its parent-death signal; see PR_SET_PDEATHSIG in prctl(2).
 pub(crate) fn has_other_credentials(pid: Pid) -> bool {
     let credentials = |who: &str| {
         let status = fs::read_to_string(format!("/proc/{who}/status")).ok()?;
-        let is_credential = |line: &&str| ["Uid:", "Gid:", "CapPrm:"].iter().any(|key| line.starts_with(key));
-        Some(status.lines().filter(is_credential).map(str::to_owned).collect::<Vec<_>>())
+        let is_credential = |line: &&str| {
+            ["Uid:", "Gid:", "CapPrm:"]
+                .iter()
+                .any(|key| line.starts_with(key))
+        };
+        Some(
+            status
+                .lines()
+                .filter(is_credential)
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
+        )
     };
-    credentials(&pid.as_raw_nonzero().to_string()).is_some_and(|others| credentials("self") != Some(others))
+    credentials(&pid.as_raw_nonzero().to_string())
+        .is_some_and(|others| credentials("self") != Some(others))
 }
 
 /// True if this process has CAP_KILL. proc_pid_status(5).
@@ -28,14 +40,17 @@ fn may_signal_all(status: &str) -> bool {
     effective.is_some_and(|mask| mask >> CAP_KILL & 1 == 1)
 }
 
-/// True if the kernel ignores setuid for this process and its children: PR_SET_NO_NEW_PRIVS, as in many
-/// containers.
+/// True if the kernel ignores setuid for this process and its children: PR_SET_NO_NEW_PRIVS, as in
+/// many containers.
 fn is_setuid_ignored(status: &str) -> bool {
     value(status, "NoNewPrivs:") == Some("1")
 }
 
 fn value<'a>(status: &'a str, key: &str) -> Option<&'a str> {
-    status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim)
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(key))
+        .map(str::trim)
 }
 
 #[cfg(test)]

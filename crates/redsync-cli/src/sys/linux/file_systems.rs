@@ -6,8 +6,8 @@ use std::path::Path;
 
 /// Returns the type of the file system, such as `nfs4`, if other machines can use it too.
 pub(crate) fn network_file_system(path: &Path) -> Option<String> {
-    // The last two are directories that a virtual machine shares with its host. Most other FUSE file systems
-    // are local.
+    // The last two are directories that a virtual machine shares with its host. Most other FUSE
+    // file systems are local.
     const OF_SEVERAL_MACHINES: [&str; 12] = [
         "nfs",
         "nfs4",
@@ -23,10 +23,18 @@ pub(crate) fn network_file_system(path: &Path) -> Option<String> {
         "virtiofs",
     ];
     let device = fs::metadata(path).ok()?.dev();
-    let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let device = format!(
+        "{}:{}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    );
     // Unlike statfs(2), this names the kind of a FUSE file system; see proc_pid_mountinfo(5).
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let mount = mounts.lines().find(|mount| mount.split(' ').nth(2) == Some(&device))?;
+    let mount = mounts
+        .lines()
+        .find(|mount| mount.split(' ').nth(2) == Some(&device))?;
     let system = mount.split_once(" - ")?.1.split(' ').next()?;
-    OF_SEVERAL_MACHINES.contains(&system).then(|| system.to_owned())
+    OF_SEVERAL_MACHINES
+        .contains(&system)
+        .then(|| system.to_owned())
 }

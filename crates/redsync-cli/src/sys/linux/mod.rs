@@ -1,9 +1,9 @@
 //! Linux: /proc, subreapers and the parent-death signal.
 //!
-//! A process can request the parent-death signal only for itself. The request survives exec(2), unless the
-//! program is setuid or changes its user, group or capabilities. The watchdog signals such a program.
-//! Children of the command do not inherit the request. If redsync has died before the request, the command
-//! does not start.
+//! A process can request the parent-death signal only for itself. The request survives exec(2),
+//! unless the program is setuid or changes its user, group or capabilities. The watchdog signals
+//! such a program. Children of the command do not inherit the request. If redsync has died before
+//! the request, the command does not start.
 
 mod credentials;
 mod file_systems;
@@ -22,7 +22,8 @@ pub(crate) use self::program::*;
 pub(crate) use self::signals::*;
 pub(crate) use self::stand_in::*;
 
-/// Makes this process the parent of its descendants that lose theirs. Returns false if the system refuses.
+/// Makes this process the parent of its descendants that lose theirs. Returns false if the system
+/// refuses.
 pub(crate) fn become_subreaper() -> bool {
     rustix::process::set_child_subreaper(Some(getpid())).is_ok()
 }

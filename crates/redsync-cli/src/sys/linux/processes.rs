@@ -13,14 +13,23 @@ use crate::sys::snapshot::{Process, State};
 
 /// All visible processes. Empty if /proc is missing or shows another PID namespace.
 pub(crate) fn all_processes() -> impl Iterator<Item = Process> {
-    let entries = shows_any_process().then(|| fs::read_dir("/proc")).and_then(Result::ok);
-    entries.into_iter().flatten().flatten().filter_map(|entry| numbered(entry.file_name().to_str()?))
+    let entries = shows_any_process()
+        .then(|| fs::read_dir("/proc"))
+        .and_then(Result::ok);
+    entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| numbered(entry.file_name().to_str()?))
 }
 
 /// `None` if the process does not exist or is not visible.
 pub(crate) fn process(pid: Pid) -> Option<Process> {
     let mut stat = [0; LONGEST_STAT];
-    let length = File::open(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?.read(&mut stat).ok()?;
+    let length = File::open(format!("/proc/{}/stat", pid.as_raw_nonzero()))
+        .ok()?
+        .read(&mut stat)
+        .ok()?;
     parse(pid, &String::from_utf8_lossy(&stat[..length]))
 }
 
@@ -31,18 +40,27 @@ pub(crate) fn are_children_listed() -> bool {
 
 /// The children of all threads of a process, with zombies.
 pub(crate) fn listed_children(parent: Pid) -> Vec<Process> {
-    let threads =
-        fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())).into_iter().flatten().flatten();
-    let lists: Vec<String> =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    lists.iter().flat_map(|list| list.split_ascii_whitespace()).filter_map(numbered).collect()
+    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero()))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists: Vec<String> = threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
+        .collect();
+    lists
+        .iter()
+        .flat_map(|list| list.split_ascii_whitespace())
+        .filter_map(numbered)
+        .collect()
 }
 
 /// The children of a process's main thread, with zombies. `None` if the kernel has no such list.
 pub(crate) fn children_of_main_thread(parent: Pid) -> Option<Vec<Pid>> {
     let parent = parent.as_raw_nonzero();
     let pids = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
-    let pids = pids.split_ascii_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+    let pids = pids
+        .split_ascii_whitespace()
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
     shows_any_process().then(|| pids.collect())
 }
 
@@ -74,7 +92,8 @@ pub(crate) fn name_of(pid: Pid) -> Option<String> {
 /// All processes, and a test of whether one of them has `text` in its environment.
 pub(crate) fn processes_with_environments(text: &[u8]) -> (Vec<Process>, impl Fn(Pid) -> bool) {
     (all_processes().collect(), move |pid: Pid| {
-        let environment = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).unwrap_or_default();
+        let environment =
+            fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).unwrap_or_default();
         environment.windows(text.len()).any(|part| part == text)
     })
 }
@@ -99,11 +118,17 @@ fn parse(pid: Pid, stat: &str) -> Option<Process> {
     };
     // The kernel shows the group of a process that is just ending as -1.
     let pid_in = |number: usize| Some(Pid::from_raw(field(number)?.parse::<i32>().ok()?.max(0)));
-    Some(Process { pid, state, parent: pid_in(4)?, group: pid_in(5)?, started: field(22)?.parse().ok()? })
+    Some(Process {
+        pid,
+        state,
+        parent: pid_in(4)?,
+        group: pid_in(5)?,
+        started: field(22)?.parse().ok()?,
+    })
 }
 
-/// With a buffer of this size, one read(2) returns the whole line. `fs::read` would make ten system calls for
-/// each process.
+/// With a buffer of this size, one read(2) returns the whole line. `fs::read` would make ten system
+/// calls for each process.
 const LONGEST_STAT: usize = 2048;
 
 #[cfg(test)]
@@ -122,10 +147,20 @@ mod tests {
         let (parent, group) = (Some(pid(7)), Some(pid(40)));
         assert_eq!(
             read('S', 1),
-            Process { pid: pid(42), state: State::Running, parent, group, started: 1234 }
+            Process {
+                pid: pid(42),
+                state: State::Running,
+                parent,
+                group,
+                started: 1234
+            }
         );
         assert_eq!(read('Z', 1).state, State::Zombie);
-        assert_eq!(read('Z', 2).state, State::Running, "other threads still run");
+        assert_eq!(
+            read('Z', 2).state,
+            State::Running,
+            "other threads still run"
+        );
         assert_eq!(parse(pid(42), "42 (sh"), None);
     }
 

@@ -4,15 +4,20 @@ use std::env;
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 
-/// This program's file. The link in proc(5) works even if the file was replaced or deleted. `None` if the
-/// path is unknown, as in a chroot without /proc.
+/// This program's file. The link in proc(5) works even if the file was replaced or deleted. `None`
+/// if the path is unknown, as in a chroot without /proc.
 pub(crate) fn this_program() -> Option<PathBuf> {
     let link = Path::new("/proc/self/exe");
-    if link.exists() { Some(link.to_owned()) } else { env::current_exe().ok() }
+    if link.exists() {
+        Some(link.to_owned())
+    } else {
+        env::current_exe().ok()
+    }
 }
 
 /// Why [`this_program`] returns `None`, for messages.
-pub(crate) const WHY_NO_PROGRAM: &str = "/proc is not mounted, so redsync cannot find its own program";
+pub(crate) const WHY_NO_PROGRAM: &str =
+    "/proc is not mounted, so redsync cannot find its own program";
 
 /// Without this, `ps -e` shows the name `exe`, after the link that the process was started by.
 pub(crate) fn set_process_name(name: &CStr) {

@@ -1,6 +1,7 @@
 //! Which signals a process ignores, handles or has pending, from proc_pid_status(5).
 //!
-//! The listener leaves the terminal's signals pending, and /proc shows them as soon as they are sent.
+//! The listener leaves the terminal's signals pending, and /proc shows them as soon as they are
+//! sent.
 
 use std::fmt::Display;
 use std::process::ChildStdout;
@@ -18,7 +19,8 @@ pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
     IGNORED.contains(signal)
 }
 
-/// Whether a SIGINT with this `si_code` comes from a key, and not from kill(2). `None` if that is unknown.
+/// Whether a SIGINT with this `si_code` comes from a key, and not from kill(2). `None` if that is
+/// unknown.
 #[expect(clippy::unnecessary_wraps, reason = "other systems cannot tell")]
 pub(crate) const fn is_from_terminal(code: i32) -> Option<bool> {
     Some(code == nix::libc::SI_KERNEL)
@@ -39,17 +41,24 @@ pub(crate) fn controls_jobs(pid: Pid) -> bool {
     ignores(pid, Signal::TTOU)
 }
 
-/// Runs in the key listener: waits for one of the blocked `keys`, and wakes redsync. Also returns when stdin
-/// ends.
+/// Runs in the key listener: waits for one of the blocked `keys`, and wakes redsync. Also returns
+/// when stdin ends.
 pub(crate) fn report_key(keys: SigSet) -> Option<()> {
     let (keys, pipe) = (SignalFd::new(&keys).ok()?, io::stdin());
-    let mut events = [PollFd::new(&keys, PollFlags::IN), PollFd::new(&pipe, PollFlags::IN)];
+    let mut events = [
+        PollFd::new(&keys, PollFlags::IN),
+        PollFd::new(&pipe, PollFlags::IN),
+    ];
     rustix::io::retry_on_intr(|| poll(&mut events, None)).ok()?;
     kill_process(getppid()?, Signal::CHILD).ok()
 }
 
 /// Runs in redsync: returns the one of `keys` that is pending in the listener.
-pub(crate) fn received_key(listener: Pid, _output: &ChildStdout, keys: &[Signal]) -> Option<Signal> {
+pub(crate) fn received_key(
+    listener: Pid,
+    _output: &ChildStdout,
+    keys: &[Signal],
+) -> Option<Signal> {
     let pending = SignalSet::of(listener.as_raw_nonzero(), "ShdPnd");
     keys.iter().copied().find(|key| pending.contains(*key))
 }
@@ -64,8 +73,13 @@ impl SignalSet {
     /// Empty if there is no such file.
     fn of(process: impl Display, field: &str) -> Self {
         let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        Self(mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0))
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        Self(
+            mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+                .unwrap_or(0),
+        )
     }
 
     fn contains(&self, signal: Signal) -> bool {

@@ -1,11 +1,13 @@
-//! Starts the command, if need be through an intermediate process that prepares itself and then executes it.
+//! Starts the command, if need be through an intermediate process that prepares itself and then
+//! executes it.
 //!
-//! That process puts its own pid into systemd's variables. With musl, it also requests the parent-death
-//! signal: `process-wrap`, which does that between fork(2) and exec(2), compiles only for glibc.
+//! That process puts its own pid into systemd's variables. With musl, it also requests the
+//! parent-death signal: `process-wrap`, which does that between fork(2) and exec(2), compiles only
+//! for glibc.
 //!
-//! The intermediate process is this program. Its stdin is a socket, over which it receives the command's real
-//! stdin. A successful exec(2) closes the socket; after a failed one, the process writes the error code to
-//! it. So a start fails in the same way as without it.
+//! The intermediate process is this program. Its stdin is a socket, over which it receives the
+//! command's real stdin. A successful exec(2) closes the socket; after a failed one, the process
+//! writes the error code to it. So a start fails in the same way as without it.
 
 use std::env;
 use std::ffi::OsStr;
@@ -20,35 +22,49 @@ use std::process::{Command, exit};
 
 use rustix::io::Errno;
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, recvmsg, sendmsg,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use tokio::process::{self, Child};
 
 use super::program::this_program;
 
-/// Starts `command` as `name` in a group of its own. If it `dies_with_redsync`, it gets SIGTERM from the
-/// kernel when this thread dies.
+/// Starts `command` as `name` in a group of its own. If it `dies_with_redsync`, it gets SIGTERM
+/// from the kernel when this thread dies.
 pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> io::Result<Child> {
     let own = getpid().as_raw_nonzero().to_string();
-    let is_needed =
-        dies_with_redsync && !cfg!(target_env = "gnu") || variables_naming(own.as_ref()).next().is_some();
-    let Some(program) = is_needed.then(|| this_program().or_else(started_file)).flatten() else {
+    let is_needed = dies_with_redsync && !cfg!(target_env = "gnu")
+        || variables_naming(own.as_ref()).next().is_some();
+    let Some(program) = is_needed
+        .then(|| this_program().or_else(started_file))
+        .flatten()
+    else {
         return spawn_directly(command, dies_with_redsync);
     };
     let (mut socket, other_end) = UnixStream::pair()?;
     send_stdin(&socket)?;
     let mut stand_in = process::Command::new(program);
-    stand_in.arg0("redsync").arg(ARGUMENT).arg(own).arg(dies_with_redsync.to_string());
-    stand_in.arg(command.get_program()).arg(name).args(command.get_args());
+    stand_in
+        .arg0("redsync")
+        .arg(ARGUMENT)
+        .arg(own)
+        .arg(dies_with_redsync.to_string());
+    stand_in
+        .arg(command.get_program())
+        .arg(name)
+        .args(command.get_args());
     for (variable, value) in command.get_envs() {
         match value {
             Some(value) => stand_in.env(variable, value),
             None => stand_in.env_remove(variable),
         };
     }
-    let Ok(child) = stand_in.stdin(OwnedFd::from(other_end)).process_group(0).spawn() else {
+    let Ok(child) = stand_in
+        .stdin(OwnedFd::from(other_end))
+        .process_group(0)
+        .spawn()
+    else {
         // This program cannot start itself, as under an emulator. That is no fault of the command.
         return spawn_directly(command, dies_with_redsync);
     };
@@ -65,7 +81,8 @@ pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> 
 fn spawn_directly(mut command: Command, dies_with_redsync: bool) -> io::Result<Child> {
     use process_wrap::std::{CommandWrap, CommandWrapper, PropagateThreadDeath};
     if dies_with_redsync {
-        PropagateThreadDeath::default().pre_spawn(&mut command, &CommandWrap::from(Command::new("")))?;
+        PropagateThreadDeath::default()
+            .pre_spawn(&mut command, &CommandWrap::from(Command::new("")))?;
     }
     process::Command::from(command).spawn()
 }
@@ -75,7 +92,8 @@ fn spawn_directly(command: Command, _dies_with_redsync: bool) -> io::Result<Chil
     process::Command::from(command).spawn()
 }
 
-/// The variables by which systemd gives its sockets and its watchdog to the process `pid`, and to no other.
+/// The variables by which systemd gives its sockets and its watchdog to the process `pid`, and to
+/// no other.
 fn variables_naming(pid: &OsStr) -> impl Iterator<Item = &'static str> {
     ["LISTEN_PID", "WATCHDOG_PID"]
         .into_iter()
@@ -89,7 +107,9 @@ pub(crate) fn become_command_if_asked() {
     }
     if let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() {
         let mut socket = UnixStream::from(socket);
-        let code = become_command(&socket).err().and_then(|error| error.raw_os_error());
+        let code = become_command(&socket)
+            .err()
+            .and_then(|error| error.raw_os_error());
         let _ = socket.write_all(&code.unwrap_or(Errno::INVAL.raw_os_error()).to_ne_bytes());
     }
     exit(126);
@@ -111,15 +131,25 @@ fn become_command(socket: &UnixStream) -> io::Result<()> {
     let command = |program: &OsStr| {
         let mut command = Command::new(program);
         for variable in variables_naming(redsync) {
-            // Since version 258, systemd names the process a second time, in a way that cannot be passed on.
-            command.env(variable, getpid().as_raw_nonzero().to_string()).env_remove("LISTEN_PIDFDID");
+            // Since version 258, systemd names the process a second time, in a way that cannot be
+            // passed on.
+            command
+                .env(variable, getpid().as_raw_nonzero().to_string())
+                .env_remove("LISTEN_PIDFDID");
         }
         command
     };
-    let error = command(program).arg0(name).args(arguments).stdin(receive_stdin(socket)?).exec();
+    let error = command(program)
+        .arg0(name)
+        .args(arguments)
+        .stdin(receive_stdin(socket)?)
+        .exec();
     // A script without `#!`. The execvp(3) of glibc does this by itself.
     if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
-        let _ = command("/bin/sh".as_ref()).arg(program).args(arguments).exec();
+        let _ = command("/bin/sh".as_ref())
+            .arg(program)
+            .args(arguments)
+            .exec();
     }
     Err(error)
 }
@@ -130,14 +160,24 @@ fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
-    sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
+    sendmsg(
+        socket,
+        &[IoSlice::new(&[0])],
+        &mut control,
+        SendFlags::empty(),
+    )?;
     Ok(())
 }
 
 fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    recvmsg(
+        socket,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        RecvFlags::CMSG_CLOEXEC,
+    )?;
     let stdin = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
@@ -147,7 +187,8 @@ fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
 
 /// The path by which this program was started, from the auxiliary vector. That works without /proc.
 fn started_file() -> Option<PathBuf> {
-    let path = std::path::absolute(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes())).ok()?;
+    let path =
+        std::path::absolute(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes())).ok()?;
     path.is_file().then_some(path)
 }
 

@@ -1,7 +1,7 @@
 //! macOS, and every other Unix but Linux. Each item is documented in `linux`.
 //!
-//! Here, init adopts orphans, so redsync has to scan for them (`strays`). There is no parent-death signal, so
-//! the watchdog sends the command's SIGTERM.
+//! Here, init adopts orphans, so redsync has to scan for them (`strays`). There is no parent-death
+//! signal, so the watchdog sends the command's SIGTERM.
 
 mod file_systems;
 mod processes;
@@ -19,7 +19,11 @@ pub(crate) use self::file_systems::*;
 pub(crate) use self::processes::*;
 pub(crate) use self::signals::*;
 
-pub(crate) fn spawn(command: Command, _name: &OsStr, _dies_with_redsync: bool) -> io::Result<Child> {
+pub(crate) fn spawn(
+    command: Command,
+    _name: &OsStr,
+    _dies_with_redsync: bool,
+) -> io::Result<Child> {
     tokio::process::Command::from(command).spawn()
 }
 

@@ -1,7 +1,7 @@
 //! The processes of this machine, from `sysinfo`.
 //!
-//! macOS lists no zombies. For another user's process, it shows only the name and the group. It also hides
-//! the environment of the system's programs. Start times are whole seconds.
+//! macOS lists no zombies. For another user's process, it shows only the name and the group. It
+//! also hides the environment of the system's programs. Start times are whole seconds.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -14,7 +14,12 @@ use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, Upda
 use crate::sys::snapshot::{Process, State};
 
 pub(crate) fn all_processes() -> impl Iterator<Item = Process> {
-    list(None, basics()).processes().values().filter_map(snapshot).collect::<Vec<_>>().into_iter()
+    list(None, basics())
+        .processes()
+        .values()
+        .filter_map(snapshot)
+        .collect::<Vec<_>>()
+        .into_iter()
 }
 
 pub(crate) fn process(pid: Pid) -> Option<Process> {
@@ -48,45 +53,81 @@ pub(crate) const fn started_before(_process: &Process, _moment: Instant) -> bool
 }
 
 pub(crate) fn name_of(pid: Pid) -> Option<String> {
-    read(pid, basics(), |process| process.name().to_string_lossy().into_owned())
+    read(pid, basics(), |process| {
+        process.name().to_string_lossy().into_owned()
+    })
 }
 
 pub(crate) fn processes_with_environments(text: &[u8]) -> (Vec<Process>, impl Fn(Pid) -> bool) {
-    let has_text = |entry: &OsString| entry.as_encoded_bytes().windows(text.len()).any(|part| part == text);
+    let has_text = |entry: &OsString| {
+        entry
+            .as_encoded_bytes()
+            .windows(text.len())
+            .any(|part| part == text)
+    };
     let what = basics().with_environ(UpdateKind::Always);
-    let system = list(None, if cfg!(as_mac) { what.with_exe(UpdateKind::Always) } else { what });
-    let shown = system.processes().values().filter(|process| !(cfg!(as_mac) && is_systems_own(process)));
+    let system = list(
+        None,
+        if cfg!(as_mac) {
+            what.with_exe(UpdateKind::Always)
+        } else {
+            what
+        },
+    );
+    let shown = system
+        .processes()
+        .values()
+        .filter(|process| !(cfg!(as_mac) && is_systems_own(process)));
     let found = shown.filter(|process| process.environ().iter().any(has_text));
-    let pids: HashSet<Pid> = found.filter_map(|process| from_listed(process.pid())).collect();
-    (system.processes().values().filter_map(snapshot).collect(), move |pid| pids.contains(&pid))
+    let pids: HashSet<Pid> = found
+        .filter_map(|process| from_listed(process.pid()))
+        .collect();
+    (
+        system.processes().values().filter_map(snapshot).collect(),
+        move |pid| pids.contains(&pid),
+    )
 }
 
 /// True for the programs whose environment macOS hides. `scripts/as-mac` hides it on Linux too.
 fn is_systems_own(process: &sysinfo::Process) -> bool {
-    process.exe().is_some_and(|file| file.starts_with("/bin") || file.starts_with("/usr/bin"))
+    process
+        .exe()
+        .is_some_and(|file| file.starts_with("/bin") || file.starts_with("/usr/bin"))
 }
 
 /// The arguments of a process, with its name.
 pub(super) fn arguments_of(pid: Pid) -> Vec<OsString> {
-    read(pid, basics().with_cmd(UpdateKind::Always), |process| process.cmd().to_vec()).unwrap_or_default()
+    read(pid, basics().with_cmd(UpdateKind::Always), |process| {
+        process.cmd().to_vec()
+    })
+    .unwrap_or_default()
 }
 
-fn read<T>(pid: Pid, what: ProcessRefreshKind, take: impl FnOnce(&sysinfo::Process) -> T) -> Option<T> {
+fn read<T>(
+    pid: Pid,
+    what: ProcessRefreshKind,
+    take: impl FnOnce(&sysinfo::Process) -> T,
+) -> Option<T> {
     let pid = sysinfo::Pid::from_u32(pid.as_raw_nonzero().get().unsigned_abs());
     list(Some(pid), what).process(pid).map(take)
 }
 
 /// Lists all processes, or `only` one.
 ///
-/// SAFETY RULE (protocol §11): on macOS, the list is empty if many processes start during the call. That
-/// would look as if the command had ended, so the call is repeated until the list contains this process.
+/// SAFETY RULE (protocol §11): on macOS, the list is empty if many processes start during the call.
+/// That would look as if the command had ended, so the call is repeated until the list contains
+/// this process.
 fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> System {
     let own = sysinfo::Pid::from_u32(std::process::id());
     let mut pids = vec![own];
     pids.extend(only.filter(|pid| *pid != own));
-    let which = if only.is_some() { ProcessesToUpdate::Some(&pids) } else { ProcessesToUpdate::All };
-    // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process that it
-    // has seen before.
+    let which = if only.is_some() {
+        ProcessesToUpdate::Some(&pids)
+    } else {
+        ProcessesToUpdate::All
+    };
+    // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process
+    // that it has seen before.
     let mut system = System::new();
     for _ in 0..TRIES {
         system.refresh_processes_specifics(which, false, what);
@@ -109,7 +150,13 @@ fn snapshot(process: &sysinfo::Process) -> Option<Process> {
         _ => State::Running,
     };
     let parent = process.parent().and_then(from_listed);
-    Some(Process { pid, state, parent, group: group_of(pid), started: process.start_time() })
+    Some(Process {
+        pid,
+        state,
+        parent,
+        group: group_of(pid),
+        started: process.start_time(),
+    })
 }
 
 /// Through `nix`, because `rustix` does not expect the group 0 of the kernel's own processes.

@@ -1,7 +1,7 @@
 //! Which signals a process ignores or has received, as far as that can be known without /proc.
 //!
-//! The listener takes a signal in a handler, and writes its number to stdout. It does not use sigwait(3):
-//! after Ctrl-Z and `fg`, macOS ends that wait with a false SIGHUP.
+//! The listener takes a signal in a handler, and writes its number to stdout. It does not use
+//! sigwait(3): after Ctrl-Z and `fg`, macOS ends that wait with a false SIGHUP.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -18,15 +18,17 @@ use signal_hook::iterator::Signals;
 use super::processes::{arguments_of, name_of};
 
 pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
-    static IGNORED: LazyLock<Vec<Signal>> = LazyLock::new(|| query_shell_for_ignored().unwrap_or_default());
+    static IGNORED: LazyLock<Vec<Signal>> =
+        LazyLock::new(|| query_shell_for_ignored().unwrap_or_default());
     IGNORED.contains(&signal)
 }
 
-/// Finds the signals that this process ignores, without sigaction(2), which needs `unsafe`. A shell inherits
-/// the ignored signals, and POSIX forbids it to trap them. So the signals whose traps do not fire are the
-/// ignored ones.
+/// Finds the signals that this process ignores, without sigaction(2), which needs `unsafe`. A shell
+/// inherits the ignored signals, and POSIX forbids it to trap them. So the signals whose traps do
+/// not fire are the ignored ones.
 fn query_shell_for_ignored() -> Option<Vec<Signal>> {
-    const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done; echo end"#;
+    const SCRIPT: &str =
+        r#"for name; do trap "echo $name" $name; kill -s $name $$; done; echo end"#;
     const SIGNALS: [(Signal, &str); 8] = [
         (Signal::HUP, "HUP"),
         (Signal::INT, "INT"),
@@ -38,13 +40,24 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
         (Signal::WINCH, "WINCH"),
     ];
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", SCRIPT, "sh"]).args(SIGNALS.map(|(_, name)| name)).env_clear().process_group(0);
-    let mut shell = shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    shell
+        .args(["-c", SCRIPT, "sh"])
+        .args(SIGNALS.map(|(_, name)| name))
+        .env_clear()
+        .process_group(0);
+    let mut shell = shell
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .ok()?;
     let trapped = shell.stdout.take().map(io::read_to_string);
     // Fails if this process ignores SIGCHLD.
     let _ = shell.wait();
     let trapped = trapped?.ok().filter(|trapped| trapped.ends_with("end\n"))?;
-    let ignored = SIGNALS.into_iter().filter(|(_, name)| !trapped.lines().any(|line| line == *name));
+    let ignored = SIGNALS
+        .into_iter()
+        .filter(|(_, name)| !trapped.lines().any(|line| line == *name));
     Some(ignored.map(|(signal, _)| signal).collect())
 }
 
@@ -67,8 +80,12 @@ pub(crate) fn controls_jobs(pid: Pid) -> bool {
     const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "fish", "csh", "tcsh"];
     // A process that is just ending has no arguments at all.
     let words = arguments_of(pid);
-    let Some((_, arguments)) = words.split_first() else { return false };
-    arguments.iter().all(|word| word.as_encoded_bytes().starts_with(b"-"))
+    let Some((_, arguments)) = words.split_first() else {
+        return false;
+    };
+    arguments
+        .iter()
+        .all(|word| word.as_encoded_bytes().starts_with(b"-"))
         && name_of(pid).is_some_and(|name| SHELLS.contains(&&*name))
 }
 
@@ -83,20 +100,33 @@ pub(crate) fn report_key(mut keys: SigSet) -> Option<()> {
     let mut received = Signals::new(keys.iter().map(|key| key as i32)).ok()?;
     keys.thread_unblock().ok()?;
     let mut output = io::stdout();
-    output.write_all(&[u8::try_from(received.forever().next()?).ok()?]).and_then(|()| output.flush()).ok()?;
+    output
+        .write_all(&[u8::try_from(received.forever().next()?).ok()?])
+        .and_then(|()| output.flush())
+        .ok()?;
     kill_process(getppid()?, Signal::CHILD).ok()
 }
 
-pub(crate) fn received_key(_listener: Pid, output: &ChildStdout, keys: &[Signal]) -> Option<Signal> {
+pub(crate) fn received_key(
+    _listener: Pid,
+    output: &ChildStdout,
+    keys: &[Signal],
+) -> Option<Signal> {
     let mut number = [0];
-    let is_read = is_readable(output, Duration::ZERO) && rustix::io::read(output, &mut number) == Ok(1);
-    keys.iter().copied().find(|key| is_read && key.as_raw() == i32::from(number[0]))
+    let is_read =
+        is_readable(output, Duration::ZERO) && rustix::io::read(output, &mut number) == Ok(1);
+    keys.iter()
+        .copied()
+        .find(|key| is_read && key.as_raw() == i32::from(number[0]))
 }
 
-/// Makes the listener write a signal's number: that of a pending key, or else [`PROBE`]. It reports nothing
-/// after that.
+/// Makes the listener write a signal's number: that of a pending key, or else [`PROBE`]. It reports
+/// nothing after that.
 pub(crate) fn wait_for_listener(listener: Pid, output: &ChildStdout) {
-    let _ = signal::kill(nix::unistd::Pid::from_raw(listener.as_raw_nonzero().get()), PROBE);
+    let _ = signal::kill(
+        nix::unistd::Pid::from_raw(listener.as_raw_nonzero().get()),
+        PROBE,
+    );
     let _ = kill_process(listener, Signal::CONT);
     is_readable(output, REPLY_TIMEOUT);
 }
@@ -107,7 +137,8 @@ fn is_readable(pipe: &ChildStdout, within: Duration) -> bool {
     rustix::io::retry_on_intr(|| poll(&mut events, Some(&within))) == Ok(1)
 }
 
-/// The listener reports the lowest of the signals that it has received, so any key comes before this one.
+/// The listener reports the lowest of the signals that it has received, so any key comes before
+/// this one.
 const PROBE: signal::Signal = signal::Signal::SIGVTALRM;
 
 const REPLY_TIMEOUT: Duration = Duration::from_millis(250);

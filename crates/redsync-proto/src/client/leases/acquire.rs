@@ -1,9 +1,9 @@
-//! Getting and keeping leases: requests to acquire, enter, yield and extend, and the effect of their replies
-//! and of pushed grants.
+//! Getting and keeping leases: requests to acquire, enter, yield and extend, and the effect of
+//! their replies and of pushed grants.
 //!
-//! The client registers a request before it sends the first byte. The registering method returns the
-//! request's number, and the nodes to send it to unless the caller chooses them. A reply names that number,
-//! so a late reply can be told from a current one.
+//! The client registers a request before it sends the first byte. The registering method returns
+//! the request's number, and the nodes to send it to unless the caller chooses them. A reply names
+//! that number, so a late reply can be told from a current one.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -15,11 +15,12 @@ use crate::{Extended, Fence, IfFree, Instant, Uptime, Withheld};
 /// How long the leases last that a request asks for.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseTerm {
-    /// By the node's clock, from when the node grants the lease. With a lock delay, this is longer than the
-    /// client's expiry: the lock then stays closed for a while after its holder has lost it.
+    /// By the node's clock, from when the node grants the lease. With a lock delay, this is longer
+    /// than the client's expiry: the lock then stays closed for a while after its holder has lost
+    /// it.
     pub expiry: Duration,
-    /// By the client's clock, from before the client sends the request: its expiry less the allowance for
-    /// drift.
+    /// By the client's clock, from before the client sends the request: its expiry less the
+    /// allowance for drift.
     pub trusted: Duration,
 }
 
@@ -28,10 +29,11 @@ pub struct LeaseTerm {
 pub enum Push {
     /// The lease counts toward the majority.
     Counts,
-    /// The node has granted the lease, but it does not count yet. The client must confirm it with a request.
+    /// The node has granted the lease, but it does not count yet. The client must confirm it with a
+    /// request.
     Unconfirmed,
-    /// The grant is out of date. The client should send `enter` again, because requests may have overtaken
-    /// each other.
+    /// The grant is out of date. The client should send `enter` again, because requests may have
+    /// overtaken each other.
     Stale,
     /// The client released the token. The release that is in flight ends this lease, too.
     EndsWithRelease,
@@ -45,7 +47,8 @@ impl Leases {
         let number = self.next_request(term, now);
         for node in 0..self.nodes.len() {
             self.nodes[node].state = NodeState::Requested;
-            self.requests.add(node, number, Kind::Acquire, now, term.trusted);
+            self.requests
+                .add(node, number, Kind::Acquire, now, term.trusted);
         }
         number
     }
@@ -58,18 +61,23 @@ impl Leases {
             if matches!(state, NodeState::None | NodeState::Released) {
                 *state = NodeState::Requested;
             }
-            self.requests.add(node, number, Kind::Enter, now, term.trusted);
+            self.requests
+                .add(node, number, Kind::Enter, now, term.trusted);
         }
         number
     }
 
-    /// Registers a yield to each node that has granted the lease, if the client has too few leases to hold
-    /// the lock.
+    /// Registers a yield to each node that has granted the lease, if the client has too few leases
+    /// to hold the lock.
     ///
-    /// SAFETY RULE (protocol §7): one step checks for a majority and registers the yield, because the client
-    /// may hold the lock a moment later. From here on, the yielded leases do not count, because a node may
-    /// apply the yield at any moment.
-    pub fn yield_minority(&mut self, term: LeaseTerm, now: Instant) -> Option<(RequestNumber, Vec<usize>)> {
+    /// SAFETY RULE (protocol §7): one step checks for a majority and registers the yield, because
+    /// the client may hold the lock a moment later. From here on, the yielded leases do not count,
+    /// because a node may apply the yield at any moment.
+    pub fn yield_minority(
+        &mut self,
+        term: LeaseTerm,
+        now: Instant,
+    ) -> Option<(RequestNumber, Vec<usize>)> {
         let minority = self.minority(now);
         if minority.is_empty() {
             return None;
@@ -82,18 +90,23 @@ impl Leases {
             let record = &mut self.nodes[node];
             (record.state, record.unconfirmed) = (NodeState::Requested, unconfirmed);
             record.last_reply = record.last_reply.max(number);
-            self.requests.add(node, number, Kind::Yield, now, term.trusted);
+            self.requests
+                .add(node, number, Kind::Yield, now, term.trusted);
         }
         Some((number, minority))
     }
 
     /// The nodes that have granted the lease, if those are some nodes but no majority.
     ///
-    /// SAFETY RULE (protocol §7): at most one yield is in flight to a node. The node might apply the later of
-    /// two first. Its reply could grant the lease again, and the client would trust a lease that the earlier
-    /// yield then takes away.
+    /// SAFETY RULE (protocol §7): at most one yield is in flight to a node. The node might apply
+    /// the later of two first. Its reply could grant the lease again, and the client would trust a
+    /// lease that the earlier yield then takes away.
     pub fn minority(&mut self, now: Instant) -> Vec<usize> {
-        if !self.is_kept() || self.is_past(now) || self.has_majority(now) || self.is_granted_everywhere() {
+        if !self.is_kept()
+            || self.is_past(now)
+            || self.has_majority(now)
+            || self.is_granted_everywhere()
+        {
             return Vec::new();
         }
         self.nodes_where(|node, record| {
@@ -101,24 +114,31 @@ impl Leases {
         })
     }
 
-    /// Registers a request to extend. It goes to the nodes that may have the lease; to retake the lease, it
-    /// goes to the others.
+    /// Registers a request to extend. It goes to the nodes that may have the lease; to retake the
+    /// lease, it goes to the others.
     ///
-    /// SAFETY RULE (protocol §8): extending cannot revive a lock. One step checks that the client has neither
-    /// lost nor released the lock, and registers the request.
-    pub fn extend(&mut self, if_free: IfFree, term: LeaseTerm, now: Instant) -> (RequestNumber, Vec<usize>) {
+    /// SAFETY RULE (protocol §8): extending cannot revive a lock. One step checks that the client
+    /// has neither lost nor released the lock, and registers the request.
+    pub fn extend(
+        &mut self,
+        if_free: IfFree,
+        term: LeaseTerm,
+        now: Instant,
+    ) -> (RequestNumber, Vec<usize>) {
         let number = self.next_request(term, now);
         let (kind, nodes) = match if_free {
             _ if !self.is_kept() || self.is_past(now) => return (number, Vec::new()),
             IfFree::Leave => (Kind::Extend, self.holders()),
             IfFree::Retake => (Kind::Retake, self.missing()),
         };
-        nodes.iter().for_each(|&node| self.requests.add(node, number, kind, now, term.trusted));
+        nodes
+            .iter()
+            .for_each(|&node| self.requests.add(node, number, kind, now, term.trusted));
         (number, nodes)
     }
 
-    /// Adopts a token that another process acquired, and presumes that any node may have its lease. `pending`
-    /// is the shortest TTL that a lost request of that process may still set.
+    /// Adopts a token that another process acquired, and presumes that any node may have its lease.
+    /// `pending` is the shortest TTL that a lost request of that process may still set.
     pub fn presume(&mut self, pending: Option<Duration>, term: LeaseTerm, now: Instant) {
         let number = self.next_request(term, now);
         for node in 0..self.nodes.len() {
@@ -130,11 +150,11 @@ impl Leases {
         }
     }
 
-    /// Returns the number for a request that the client sends after `now`, and caps all lease ends at that
-    /// request's end.
+    /// Returns the number for a request that the client sends after `now`, and caps all lease ends
+    /// at that request's end.
     ///
-    /// SAFETY RULE (protocol §3): no lease end exceeds what a later request sets, because the node may apply
-    /// the request even if the client never sees the reply.
+    /// SAFETY RULE (protocol §3): no lease end exceeds what a later request sets, because the node
+    /// may apply the request even if the client never sees the reply.
     pub(super) fn next_request(&mut self, term: LeaseTerm, now: Instant) -> RequestNumber {
         self.newest = self.newest.next();
         self.ends.cap(now + term.trusted);
@@ -145,13 +165,13 @@ impl Leases {
 }
 
 impl Leases {
-    /// Records that `node` granted the lease in reply to request `number`, with its counter at `fence`.
-    /// `uptime` is what the node reported after the grant.
+    /// Records that `node` granted the lease in reply to request `number`, with its counter at
+    /// `fence`. `uptime` is what the node reported after the grant.
     ///
     /// # Errors
     ///
-    /// [`Withheld`] if the node may have lost leases in a restart. SAFETY RULE (protocol §10): the lease then
-    /// does not count, and the client releases it like any other.
+    /// [`Withheld`] if the node may have lost leases in a restart. SAFETY RULE (protocol §10): the
+    /// lease then does not count, and the client releases it like any other.
     pub fn granted(
         &mut self,
         node: usize,
@@ -188,7 +208,11 @@ impl Leases {
         if self.advance_last_reply(node, number) {
             // Another request may have brought a lease meanwhile, or a queue entry.
             let may_come = self.requests.pending(node) > 0;
-            self.nodes[node].state = if may_come { NodeState::Requested } else { NodeState::None };
+            self.nodes[node].state = if may_come {
+                NodeState::Requested
+            } else {
+                NodeState::None
+            };
             self.had_no_lease(node, number, request, now);
         }
     }
@@ -197,7 +221,8 @@ impl Leases {
     pub fn queued(&mut self, node: usize, number: RequestNumber, now: Instant) {
         let request = self.answered(node, number);
         let record = &self.nodes[node];
-        // After this reply, the node granted the lease to the same entry, and the push arrived first.
+        // After this reply, the node granted the lease to the same entry, and the push arrived
+        // first.
         let is_overtaken = record.last_push == number && record.state == NodeState::Granted;
         if !is_overtaken && self.advance_last_reply(node, number) {
             self.nodes[node].state = NodeState::Queued;
@@ -209,7 +234,13 @@ impl Leases {
     }
 
     /// Records `node`'s reply to request `number` to extend.
-    pub fn extended<H>(&mut self, node: usize, number: RequestNumber, extended: &Extended<H>, now: Instant) {
+    pub fn extended<H>(
+        &mut self,
+        node: usize,
+        number: RequestNumber,
+        extended: &Extended<H>,
+        now: Instant,
+    ) {
         let request = self.answered(node, number);
         match extended {
             Extended::Extended(_) | Extended::Retaken => {
@@ -218,8 +249,8 @@ impl Leases {
                 {
                     self.requests.reinsert(request, RequestState::DuringRelease);
                 }
-                // SAFETY RULE (protocol §9): if a grant's counter did not count for the fence, an extension
-                // does not change that.
+                // SAFETY RULE (protocol §9): if a grant's counter did not count for the fence, an
+                // extension does not change that.
                 if self.grant(node, number, request, now)
                     && self.nodes[node].is_vote
                     && let Extended::Extended(fence) = extended
@@ -229,13 +260,17 @@ impl Leases {
             }
             Extended::NotHeld | Extended::HeldByAnother(_) => {
                 if self.advance_last_reply(node, number) {
-                    // An unanswered request may still bring a lease. A pushed one may have come after this
-                    // reply.
+                    // An unanswered request may still bring a lease. A pushed one may have come
+                    // after this reply.
                     let may_come = self.requests.pending(node) > 0;
                     let record = &mut self.nodes[node];
                     if record.state == NodeState::Granted {
                         let may_come = may_come || record.last_push > RequestNumber::default();
-                        record.state = if may_come { NodeState::Requested } else { NodeState::None };
+                        record.state = if may_come {
+                            NodeState::Requested
+                        } else {
+                            NodeState::None
+                        };
                     }
                     self.lose(node);
                     self.is_past(now);
@@ -249,7 +284,9 @@ impl Leases {
         let unconfirmed = self.nodes[node].unconfirmed;
         match self.answered(node, number).map(|request| request.kind) {
             Some(Kind::Acquire | Kind::Enter) => {
-                if self.nodes[node].state == NodeState::Requested && self.requests.pending(node) == 0 {
+                if self.nodes[node].state == NodeState::Requested
+                    && self.requests.pending(node) == 0
+                {
                     self.nodes[node].state = NodeState::None;
                 }
             }
@@ -262,7 +299,8 @@ impl Leases {
         }
     }
 
-    /// Records that the client will see no reply to request `number`. `node` may apply it at any time.
+    /// Records that the client will see no reply to request `number`. `node` may apply it at any
+    /// time.
     pub fn lost(&mut self, node: usize, number: RequestNumber) {
         self.requests.abandon(node, number);
     }
@@ -272,13 +310,13 @@ impl Leases {
         self.requests.abandon_yields();
     }
 
-    /// Records that `node` pushed a grant, with its counter at `fence`, for the queue entry that request
-    /// `number` set. `uptime` is `None` if the client must confirm the push with a request.
+    /// Records that `node` pushed a grant, with its counter at `fence`, for the queue entry that
+    /// request `number` set. `uptime` is `None` if the client must confirm the push with a request.
     ///
-    /// SAFETY RULE (protocol §7): the client does not know when the node granted the lease, but it was after
-    /// the client sent that request. So the lease counts from there. A grant is stale if the node has
-    /// answered a newer request, or if the client has sent a newer yield. A node grants nothing to a request
-    /// that was never sent.
+    /// SAFETY RULE (protocol §7): the client does not know when the node granted the lease, but it
+    /// was after the client sent that request. So the lease counts from there. A grant is stale if
+    /// the node has answered a newer request, or if the client has sent a newer yield. A node
+    /// grants nothing to a request that was never sent.
     pub fn pushed(
         &mut self,
         node: usize,
@@ -291,9 +329,14 @@ impl Leases {
             return self.pushed_after_release(node, number);
         }
         let record = &mut self.nodes[node];
-        let is_stale =
-            matches!(record.state, NodeState::None | NodeState::Released) || number < record.last_reply;
-        let Some(request) = self.requests.entry_request(node, number).copied().filter(|_| !is_stale) else {
+        let is_stale = matches!(record.state, NodeState::None | NodeState::Released)
+            || number < record.last_reply;
+        let Some(request) = self
+            .requests
+            .entry_request(node, number)
+            .copied()
+            .filter(|_| !is_stale)
+        else {
             return Push::Stale;
         };
         record.last_push = record.last_push.max(number);
@@ -315,11 +358,11 @@ impl Leases {
         let request = self.requests.take_answered(node, number)?;
         if request.kind == Kind::Yield {
             let record = &mut self.nodes[node];
-            // SAFETY RULE (protocol §7): the node may have applied every other request sent so far before
-            // this yield. Grants to those requests do not count.
+            // SAFETY RULE (protocol §7): the node may have applied every other request sent so far
+            // before this yield. Grants to those requests do not count.
             record.yielded = Some((number, self.newest));
-            // The node may have granted the lease again, for this request or a later one. That grant stays
-            // unconfirmed.
+            // The node may have granted the lease again, for this request or a later one. That
+            // grant stays unconfirmed.
             let may_be_later = record.last_push >= number || record.last_reply > number;
             let unconfirmed = record.unconfirmed.filter(|_| may_be_later);
             record.unconfirmed = unconfirmed.map(|first| first.max((number, request.sent)));
@@ -327,34 +370,55 @@ impl Leases {
         Some(request)
     }
 
-    /// Applies the quarantine to a grant of a node with this `uptime`, for a request that was sent at `sent`.
+    /// Applies the quarantine to a grant of a node with this `uptime`, for a request that was sent
+    /// at `sent`.
     fn vote(&self, uptime: Uptime, sent: Instant, now: Instant) -> Result<(), Withheld> {
-        self.quarantine.map_or(Ok(()), |quarantine| quarantine.vote(uptime, now.saturating_since(sent)))
+        self.quarantine.map_or(Ok(()), |quarantine| {
+            quarantine.vote(uptime, now.saturating_since(sent))
+        })
     }
 
     /// Records a lease that does not count until a further request confirms it.
     fn grant_unconfirmed(&mut self, node: usize, number: RequestNumber, sent: Instant) {
         let record = &mut self.nodes[node];
         record.state = NodeState::Granted;
-        record.unconfirmed =
-            Some(record.unconfirmed.map_or((number, sent), |first| first.min((number, sent))));
+        record.unconfirmed = Some(
+            record
+                .unconfirmed
+                .map_or((number, sent), |first| first.min((number, sent))),
+        );
         // A reply to an older request, which may still come, is out of date.
         self.advance_last_reply(node, number);
     }
 
-    /// Records that `node` has granted the lease by `request`, and returns true if that adds validity.
-    fn grant(&mut self, node: usize, number: RequestNumber, request: Option<Request>, now: Instant) -> bool {
+    /// Records that `node` has granted the lease by `request`, and returns true if that adds
+    /// validity.
+    fn grant(
+        &mut self,
+        node: usize,
+        number: RequestNumber,
+        request: Option<Request>,
+        now: Instant,
+    ) -> bool {
         let record = &mut self.nodes[node];
         record.state = NodeState::Granted;
         // True if a yield may have returned the lease that this request got.
-        let is_yielded =
-            record.yielded.is_some_and(|(yielded, newest)| number != yielded && number <= newest);
-        // SAFETY RULE (protocol §3): a reply adds no validity once the node has answered a newer request.
-        if !self.advance_last_reply(node, number) || self.requests.has(node, Kind::Yield) || is_yielded {
+        let is_yielded = record
+            .yielded
+            .is_some_and(|(yielded, newest)| number != yielded && number <= newest);
+        // SAFETY RULE (protocol §3): a reply adds no validity once the node has answered a newer
+        // request.
+        if !self.advance_last_reply(node, number)
+            || self.requests.has(node, Kind::Yield)
+            || is_yielded
+        {
             return false;
         }
-        // SAFETY RULE (protocol §8): loss is final. A late reply adds nothing to a lock that was lost.
-        let Some(request) = request.filter(|_| !self.is_past(now)) else { return false };
+        // SAFETY RULE (protocol §8): loss is final. A late reply adds nothing to a lock that was
+        // lost.
+        let Some(request) = request.filter(|_| !self.is_past(now)) else {
+            return false;
+        };
         self.ends.grant(node, request.end);
         self.was_held |= self.has_majority(now);
         true
@@ -362,18 +426,24 @@ impl Leases {
 
     /// Records that `node` has granted a lease that counts, with its counter at `fence`.
     ///
-    /// SAFETY RULE (protocol §9): a restarted node may have lost its counter. A lease that it granted then
-    /// may count after an extension, but never for a fence; nor does the counter that it reported for an
-    /// earlier lease.
+    /// SAFETY RULE (protocol §9): a restarted node may have lost its counter. A lease that it
+    /// granted then may count after an extension, but never for a fence; nor does the counter that
+    /// it reported for an earlier lease.
     fn count_fence(&mut self, node: usize, fence: Option<Fence>) {
         let record = &mut self.nodes[node];
         record.is_vote = record.unconfirmed.is_none();
         record.fence = fence.filter(|_| record.is_vote);
     }
 
-    /// Records that `node` had no lease for the token when it answered request `number`. It may have pushed a
-    /// grant since.
-    fn had_no_lease(&mut self, node: usize, number: RequestNumber, request: Option<Request>, now: Instant) {
+    /// Records that `node` had no lease for the token when it answered request `number`. It may
+    /// have pushed a grant since.
+    fn had_no_lease(
+        &mut self,
+        node: usize,
+        number: RequestNumber,
+        request: Option<Request>,
+        now: Instant,
+    ) {
         let is_later = self.nodes[node].last_push >= number;
         let sent = request.map_or(Instant::default(), |request| request.sent);
         let unconfirmed = self.nodes[node].unconfirmed.filter(|_| is_later);
@@ -382,8 +452,8 @@ impl Leases {
         self.is_past(now);
     }
 
-    /// Records that `node` has answered request `number`. Returns true unless it had already answered a later
-    /// one.
+    /// Records that `node` has answered request `number`. Returns true unless it had already
+    /// answered a later one.
     fn advance_last_reply(&mut self, node: usize, number: RequestNumber) -> bool {
         let last_reply = &mut self.nodes[node].last_reply;
         let is_newest = *last_reply <= number;

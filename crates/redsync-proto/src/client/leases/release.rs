@@ -1,8 +1,8 @@
 //! Releasing a token on all nodes.
 //!
-//! One release is not always enough, because an unanswered request may reach the node after it and create a
-//! new lease. So a node stays *open* until its reply to a release rules that out. The client repeats the
-//! release to open nodes until its last lease has expired.
+//! One release is not always enough, because an unanswered request may reach the node after it and
+//! create a new lease. So a node stays *open* until its reply to a release rules that out. The
+//! client repeats the release to open nodes until its last lease has expired.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -23,12 +23,12 @@ impl Leases {
         self.is_released = true;
     }
 
-    /// Registers a release, and returns the nodes to send it to: those that may have a lease or a queue entry
-    /// for the token, or with `only_known` those that certainly do. For each of them, the client then calls
-    /// [`released`](Self::released) or [`release_lost`](Self::release_lost).
+    /// Registers a release, and returns the nodes to send it to: those that may have a lease or a
+    /// queue entry for the token, or with `only_known` those that certainly do. For each of them,
+    /// the client then calls [`released`](Self::released) or [`release_lost`](Self::release_lost).
     ///
-    /// At most one release is in flight to a node. A second would get "not held" for the lease that the first
-    /// released.
+    /// At most one release is in flight to a node. A second would get "not held" for the lease that
+    /// the first released.
     ///
     /// SAFETY RULE (protocol §3): a node that answered "taken" is never sent a release.
     pub fn release(&mut self, only_known: bool, now: Instant) -> Vec<usize> {
@@ -38,8 +38,11 @@ impl Leases {
             self.is_to_be_released_on(node) && (!only_known || is_known(record.state))
         });
         for &node in &nodes {
-            let kind = Kind::Release { is_uncertain: self.nodes[node].state == NodeState::Requested };
-            self.requests.add(node, self.newest, kind, now, Duration::MAX);
+            let kind = Kind::Release {
+                is_uncertain: self.nodes[node].state == NodeState::Requested,
+            };
+            self.requests
+                .add(node, self.newest, kind, now, Duration::MAX);
         }
         nodes
     }
@@ -51,9 +54,11 @@ impl Leases {
 
     /// Records `node`'s reply to a release.
     pub fn released<H>(&mut self, node: usize, released: &Released<H>) {
-        let Some(release) = self.requests.release(node) else { return };
-        // If the client did not know of a lease, an unanswered request brought the one that the release
-        // found. A yield cannot have done so, because it needs a lease.
+        let Some(release) = self.requests.release(node) else {
+            return;
+        };
+        // If the client did not know of a lease, an unanswered request brought the one that the
+        // release found. A yield cannot have done so, because it needs a lease.
         let is_uncertain = release.kind == Kind::Release { is_uncertain: true };
         let found = usize::from(is_uncertain && !self.requests.has(node, Kind::Yield));
         let pending = self.requests.pending_since_release(node);
@@ -81,21 +86,22 @@ impl Leases {
         (0..self.nodes.len()).any(|node| self.is_to_be_released_on(node))
     }
 
-    /// True if the client must go on sending releases: some node may have the token, and its last lease may
-    /// still be valid.
+    /// True if the client must go on sending releases: some node may have the token, and its last
+    /// lease may still be valid.
     pub fn is_worth_releasing(&self, now: Instant) -> bool {
         self.is_released && self.is_open() && now < self.horizon
     }
 
-    /// True if the release should not wait for outstanding replies: some node has certainly granted the
-    /// lease, or no node that may have the token has an unanswered request.
+    /// True if the release should not wait for outstanding replies: some node has certainly granted
+    /// the lease, or no node that may have the token has an unanswered request.
     pub fn is_release_urgent(&self) -> bool {
         let mut open = (0..self.nodes.len()).filter(|&node| self.is_open_on(node));
         (0..self.nodes.len()).any(|node| self.is_granted_on(node))
             || open.all(|node| self.requests.unanswered(node).next().is_none())
     }
 
-    /// Returns what to do with a grant that `node` pushed for the queue entry that request `number` set.
+    /// Returns what to do with a grant that `node` pushed for the queue entry that request `number`
+    /// set.
     pub(super) fn pushed_after_release(&mut self, node: usize, number: RequestNumber) -> Push {
         // An unanswered request may bring the lease after the release.
         if self.requests.release(node).is_none() || self.requests.pending_since_release(node) > 0 {

@@ -1,8 +1,8 @@
 //! The requests that nodes may still apply.
 //!
-//! A node may apply requests in another order than the client sent them, and a reply may be lost. So a
-//! request stays on this list until its reply arrives. We keep at most two lost requests for each node and
-//! kind. An older one passes its shorter lease time to the next before it is dropped.
+//! A node may apply requests in another order than the client sent them, and a reply may be lost.
+//! So a request stays on this list until its reply arrives. We keep at most two lost requests for
+//! each node and kind. An older one passes its shorter lease time to the next before it is dropped.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -40,7 +40,8 @@ pub(super) struct Request {
     pub(super) state: RequestState,
     /// Read before the client sent the first byte.
     pub(super) sent: Instant,
-    /// The shortest trusted lease time of this request and of all that were unanswered when it was sent.
+    /// The shortest trusted lease time of this request and of all that were unanswered when it was
+    /// sent.
     trusted: Duration,
     /// The latest lease end that a reply to this request can prove.
     pub(super) end: Instant,
@@ -72,14 +73,14 @@ pub(super) enum RequestState {
     Lost,
     /// The node queued the token. A grant that it pushes names this request.
     Queued,
-    /// The reply arrived while a release was in flight. It is unknown which of the two the node applied
-    /// first.
+    /// The reply arrived while a release was in flight. It is unknown which of the two the node
+    /// applied first.
     DuringRelease,
 }
 
 impl Kind {
-    /// True if the request may leave a lease or a queue entry where there was none. [`Kind::Retake`] may
-    /// leave a lease, too, but the node never queues the token for it.
+    /// True if the request may leave a lease or a queue entry where there was none.
+    /// [`Kind::Retake`] may leave a lease, too, but the node never queues the token for it.
     const fn may_queue(self) -> bool {
         matches!(self, Self::Acquire | Self::Enter | Self::Yield)
     }
@@ -90,7 +91,8 @@ impl Kind {
 }
 
 impl Request {
-    /// True if the node may still apply the request. Always false for a release, which is tracked separately.
+    /// True if the node may still apply the request. Always false for a release, which is tracked
+    /// separately.
     fn is_unanswered(&self) -> bool {
         matches!(self.state, RequestState::Sent | RequestState::Lost) && !self.kind.is_release()
     }
@@ -101,12 +103,13 @@ impl Request {
 pub(super) struct Requests(Vec<Request>);
 
 impl Requests {
-    /// How many requests to one node may await their replies. Beyond that, the oldest counts as lost. The
-    /// limit is needed because a caller may cancel any number of extensions before they are answered.
+    /// How many requests to one node may await their replies. Beyond that, the oldest counts as
+    /// lost. The limit is needed because a caller may cancel any number of extensions before they
+    /// are answered.
     const MAX_IN_FLIGHT: usize = 16;
 
-    /// How many lost requests of one kind are kept for each node. Nothing depends on whether there are more
-    /// than two.
+    /// How many lost requests of one kind are kept for each node. Nothing depends on whether there
+    /// are more than two.
     const MAX_LOST: usize = 2;
 
     pub(super) fn for_nodes(nodes: usize) -> Self {
@@ -115,13 +118,15 @@ impl Requests {
 
     /// Records that no reply proves a lease end later than `end`.
     pub(super) fn cap(&mut self, end: Instant) {
-        self.0.iter_mut().for_each(|request| request.end = request.end.min(end));
+        self.0
+            .iter_mut()
+            .for_each(|request| request.end = request.end.min(end));
     }
 
     /// Adds a request that the client is about to send to `node`.
     ///
-    /// SAFETY RULE (protocol §3): the node may apply an older unanswered request after this one. So a reply
-    /// proves no more than the shortest of them allows.
+    /// SAFETY RULE (protocol §3): the node may apply an older unanswered request after this one. So
+    /// a reply proves no more than the shortest of them allows.
     pub(super) fn add(
         &mut self,
         node: usize,
@@ -132,18 +137,34 @@ impl Requests {
     ) {
         let waiting = |request: &&Request| request.state == RequestState::Sent;
         if self.unanswered(node).filter(waiting).count() >= Self::MAX_IN_FLIGHT {
-            let oldest = self.unanswered(node).find(waiting).map(|request| request.number);
-            oldest.into_iter().for_each(|oldest| self.abandon(node, oldest));
+            let oldest = self
+                .unanswered(node)
+                .find(waiting)
+                .map(|request| request.number);
+            oldest
+                .into_iter()
+                .for_each(|oldest| self.abandon(node, oldest));
         }
-        let trusted = self.unanswered(node).map(|older| older.trusted).fold(trusted, Duration::min);
+        let trusted = self
+            .unanswered(node)
+            .map(|older| older.trusted)
+            .fold(trusted, Duration::min);
         let end = sent + trusted;
-        self.insert(Request { node, number, kind, state: RequestState::Sent, sent, trusted, end });
+        self.insert(Request {
+            node,
+            number,
+            kind,
+            state: RequestState::Sent,
+            sent,
+            trusted,
+            end,
+        });
     }
 
     /// Takes request `number` off the list, because `node` has answered it.
     ///
-    /// SAFETY RULE (protocol §3): a lost request stays, even if its reply arrives after all. It may carry the
-    /// lease time of older lost requests, which the node may still apply.
+    /// SAFETY RULE (protocol §3): a lost request stays, even if its reply arrives after all. It may
+    /// carry the lease time of older lost requests, which the node may still apply.
     pub(super) fn take_answered(&mut self, node: usize, number: RequestNumber) -> Option<Request> {
         let at = self.0.iter().position(|request| {
             request.node == node && request.number == number && request.is_unanswered()
@@ -159,16 +180,18 @@ impl Requests {
         Some(answered)
     }
 
-    /// Forgets the queue entries that requests before `number` set on `node`. A push that names one of them
-    /// is stale.
+    /// Forgets the queue entries that requests before `number` set on `node`. A push that names one
+    /// of them is stale.
     pub(super) fn forget_entries(&mut self, node: usize, number: RequestNumber) {
         self.0.retain(|request| {
-            request.node != node || request.state != RequestState::Queued || request.number >= number
+            request.node != node
+                || request.state != RequestState::Queued
+                || request.number >= number
         });
     }
 
-    /// Puts an answered request back on the list, because a later push or the reply to a release depends on
-    /// it.
+    /// Puts an answered request back on the list, because a later push or the reply to a release
+    /// depends on it.
     pub(super) fn reinsert(&mut self, answered: Request, state: RequestState) {
         self.insert(Request { state, ..answered });
     }
@@ -178,7 +201,9 @@ impl Requests {
         let is_wanted = |request: &&mut Request| {
             request.node == node && request.number == number && request.is_unanswered()
         };
-        let Some(lost) = self.0.iter_mut().find(is_wanted) else { return };
+        let Some(lost) = self.0.iter_mut().find(is_wanted) else {
+            return;
+        };
         lost.state = RequestState::Lost;
         let kind = lost.kind;
         let is_same = |request: &Request| {
@@ -189,7 +214,8 @@ impl Requests {
         {
             let oldest = self.0.remove(at);
             let next = self.0.iter_mut().find(|request| is_same(request));
-            next.into_iter().for_each(|next| next.trusted = next.trusted.min(oldest.trusted));
+            next.into_iter()
+                .for_each(|next| next.trusted = next.trusted.min(oldest.trusted));
         }
     }
 
@@ -204,9 +230,11 @@ impl Requests {
 
     /// Removes the release to `node`, and the requests that were answered while it was in flight.
     pub(super) fn end_release(&mut self, node: usize) {
-        let belongs_to_release =
-            |request: &Request| request.kind.is_release() || request.state == RequestState::DuringRelease;
-        self.0.retain(|request| request.node != node || !belongs_to_release(request));
+        let belongs_to_release = |request: &Request| {
+            request.kind.is_release() || request.state == RequestState::DuringRelease
+        };
+        self.0
+            .retain(|request| request.node != node || !belongs_to_release(request));
     }
 
     /// The release that is in flight to `node`, if one is.
@@ -217,7 +245,8 @@ impl Requests {
     /// The request `number` to `node`, if it can have set the token's queue entry.
     pub(super) fn entry_request(&self, node: usize, number: RequestNumber) -> Option<&Request> {
         let sets_entry = |request: &Request| matches!(request.kind, Kind::Enter | Kind::Yield);
-        self.on(node).find(|request| request.number == number && sets_entry(request))
+        self.on(node)
+            .find(|request| request.number == number && sets_entry(request))
     }
 
     /// The requests that `node` may still apply, except a release.
@@ -227,20 +256,28 @@ impl Requests {
 
     /// How many unanswered requests may leave a lease on `node`, or a queue entry.
     pub(super) fn pending(&self, node: usize) -> usize {
-        self.unanswered(node).filter(|request| request.kind.may_queue()).count()
+        self.unanswered(node)
+            .filter(|request| request.kind.may_queue())
+            .count()
     }
 
-    /// As [`pending`](Self::pending), plus the requests that were answered while the release was in flight.
+    /// As [`pending`](Self::pending), plus the requests that were answered while the release was in
+    /// flight.
     pub(super) fn pending_since_release(&self, node: usize) -> usize {
-        let is_pending =
-            |request: &&Request| request.is_unanswered() || request.state == RequestState::DuringRelease;
-        self.on(node).filter(is_pending).filter(|request| request.kind.may_queue()).count()
+        let is_pending = |request: &&Request| {
+            request.is_unanswered() || request.state == RequestState::DuringRelease
+        };
+        self.on(node)
+            .filter(is_pending)
+            .filter(|request| request.kind.may_queue())
+            .count()
     }
 
     /// True if `node` answered a retake with a grant while the release was in flight.
     pub(super) fn was_retaken_since_release(&self, node: usize) -> bool {
-        self.on(node)
-            .any(|request| request.kind == Kind::Retake && request.state == RequestState::DuringRelease)
+        self.on(node).any(|request| {
+            request.kind == Kind::Retake && request.state == RequestState::DuringRelease
+        })
     }
 
     /// True if `node` may still apply a request of this kind.
@@ -250,14 +287,21 @@ impl Requests {
 
     /// True if the reply to some yield is lost.
     pub(super) fn has_lost_a_yield(&self) -> bool {
-        self.0.iter().any(|request| request.kind == Kind::Yield && request.state == RequestState::Lost)
+        self.0
+            .iter()
+            .any(|request| request.kind == Kind::Yield && request.state == RequestState::Lost)
     }
 
-    /// The shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left out, because it
-    /// shortens no lease.
+    /// The shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left out,
+    /// because it shortens no lease.
     pub(super) fn shortest(&self) -> Option<Duration> {
-        let may_shorten = |request: &&Request| request.is_unanswered() && request.kind != Kind::Acquire;
-        self.0.iter().filter(may_shorten).map(|request| request.trusted).min()
+        let may_shorten =
+            |request: &&Request| request.is_unanswered() && request.kind != Kind::Acquire;
+        self.0
+            .iter()
+            .filter(may_shorten)
+            .map(|request| request.trusted)
+            .min()
     }
 
     fn insert(&mut self, request: Request) {

@@ -15,7 +15,10 @@ fn at(millis: u64) -> Instant {
 
 fn term(millis: u64) -> LeaseTerm {
     let expiry = Duration::from_millis(millis);
-    LeaseTerm { expiry, trusted: expiry }
+    LeaseTerm {
+        expiry,
+        trusted: expiry,
+    }
 }
 
 /// A token on no node. Votes of nodes that do not say how long they have been up are withheld.
@@ -29,16 +32,26 @@ fn over(nodes: usize) -> Leases {
 fn acquired(nodes: usize, granted: &[usize], end: u64) -> (Leases, RequestNumber) {
     let mut leases = over(nodes);
     let number = leases.acquire(term(end), at(0));
-    granted.iter().for_each(|&node| grant(&mut leases, node, number, None, at(0)));
+    granted
+        .iter()
+        .for_each(|&node| grant(&mut leases, node, number, None, at(0)));
     (leases, number)
 }
 
 /// Asks all nodes to extend, whatever is known of them.
 fn extend(leases: &mut Leases, sent: u64, trusted: u64, may_retake: bool) -> RequestNumber {
     let number = leases.next_request(term(trusted), at(sent));
-    let kind = if may_retake { Kind::Retake } else { Kind::Extend };
+    let kind = if may_retake {
+        Kind::Retake
+    } else {
+        Kind::Extend
+    };
     let nodes = 0..leases.nodes.len();
-    nodes.for_each(|node| leases.requests.add(node, number, kind, at(sent), term(trusted).trusted));
+    nodes.for_each(|node| {
+        leases
+            .requests
+            .add(node, number, kind, at(sent), term(trusted).trusted)
+    });
     number
 }
 
@@ -52,12 +65,22 @@ fn yields(leases: &mut Leases, node: usize, sent: u64, trusted: u64) -> RequestN
     number
 }
 
-fn grant(leases: &mut Leases, node: usize, number: RequestNumber, fence: Option<Fence>, now: Instant) {
-    leases.granted(node, number, fence, Uptime::Unbroken, now).unwrap();
+fn grant(
+    leases: &mut Leases,
+    node: usize,
+    number: RequestNumber,
+    fence: Option<Fence>,
+    now: Instant,
+) {
+    leases
+        .granted(node, number, fence, Uptime::Unbroken, now)
+        .unwrap();
 }
 
 fn grant_unconfirmed(leases: &mut Leases, node: usize, number: RequestNumber) {
-    leases.granted(node, number, None, Uptime::Unknown, at(0)).unwrap_err();
+    leases
+        .granted(node, number, None, Uptime::Unknown, at(0))
+        .unwrap_err();
 }
 
 #[test]
@@ -76,7 +99,8 @@ fn an_answer_is_worth_no_more_than_the_shortest_end_asked_for_since() {
     let shorter = extend(&mut leases, 0, 100, false);
     leases.extended(0, shorter, &Extended::Extended(None), at(1));
     leases.extended(1, shorter, &Extended::Extended(None), at(1));
-    // The third node's old reply arrives. It is unknown whether that node has applied the shorter extension.
+    // The third node's old reply arrives. It is unknown whether that node has applied the shorter
+    // extension.
     grant(&mut leases, 2, acquire, None, at(2));
     let longer = extend(&mut leases, 1000, 8000, false);
     leases.extended(0, longer, &Extended::Extended(None), at(3));
@@ -107,7 +131,11 @@ fn an_older_and_shorter_request_bounds_a_newer_one_though_its_answer_comes_first
     let longer = extend(&mut leases, 20, 8000, false);
     leases.extended(0, shorter, &Extended::Extended(None), at(30));
     leases.extended(0, longer, &Extended::Extended(None), at(31));
-    assert_eq!(leases.valid_until(), Some(at(120)), "the node may have applied the shorter last");
+    assert_eq!(
+        leases.valid_until(),
+        Some(at(120)),
+        "the node may have applied the shorter last"
+    );
 }
 
 #[test]
@@ -137,13 +165,21 @@ fn a_lost_request_that_is_shorter_bounds_all_that_come_after() {
 fn a_dropped_request_bounds_later_ones_although_all_requests_after_it_are_answered() {
     let (mut leases, _) = acquired(1, &[0], 8000);
     extend(&mut leases, 10, 100, false);
-    let answered: Vec<RequestNumber> = (20..40).map(|sent| extend(&mut leases, sent, 8000, false)).collect();
-    answered.iter().for_each(|&number| leases.extended(0, number, &Extended::Extended(None), at(50)));
+    let answered: Vec<RequestNumber> = (20..40)
+        .map(|sent| extend(&mut leases, sent, 8000, false))
+        .collect();
+    answered
+        .iter()
+        .for_each(|&number| leases.extended(0, number, &Extended::Extended(None), at(50)));
 
     let last = extend(&mut leases, 60, 8000, false);
     leases.extended(0, last, &Extended::Extended(None), at(61));
 
-    assert_eq!(leases.valid_until(), Some(at(160)), "the node may apply the short one last");
+    assert_eq!(
+        leases.valid_until(),
+        Some(at(160)),
+        "the node may apply the short one last"
+    );
 }
 
 #[test]
@@ -173,7 +209,11 @@ fn a_grant_in_doubt_counts_for_nothing_and_is_released() {
     let (mut leases, acquire) = acquired(3, &[0], 8000);
     grant_unconfirmed(&mut leases, 1, acquire);
     assert_eq!(leases.valid_until(), None);
-    assert_eq!(leases.holders(), [0, 1, 2], "what was granted is to be released");
+    assert_eq!(
+        leases.holders(),
+        [0, 1, 2],
+        "what was granted is to be released"
+    );
     assert_eq!(leases.release(false, at(2)), [0, 1, 2]);
 }
 
@@ -214,8 +254,15 @@ fn a_grant_that_is_told_counts_from_when_the_place_was_last_asked_for() {
     leases.queued(0, first, at(1));
     let second = enter(&mut leases, 0, 2500, 8000);
     leases.queued(0, second, at(2501));
-    assert_eq!(leases.pushed(0, second, None, Some(Uptime::Unbroken), at(5000)), Push::Counts);
-    assert_eq!(leases.valid_until(), Some(at(2500 + 8000)), "not from when it was heard of");
+    assert_eq!(
+        leases.pushed(0, second, None, Some(Uptime::Unbroken), at(5000)),
+        Push::Counts
+    );
+    assert_eq!(
+        leases.valid_until(),
+        Some(at(2500 + 8000)),
+        "not from when it was heard of"
+    );
 }
 
 #[test]
@@ -237,7 +284,10 @@ fn a_grant_to_a_place_whose_renewal_is_under_way_counts_from_before_that() {
     let first = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, first, at(1));
     let second = enter(&mut leases, 0, 2500, 8000);
-    assert_eq!(leases.pushed(0, first, None, Some(Uptime::Unbroken), at(2501)), Push::Counts);
+    assert_eq!(
+        leases.pushed(0, first, None, Some(Uptime::Unbroken), at(2501)),
+        Push::Counts
+    );
     assert_eq!(leases.valid_until(), Some(at(8000)));
     grant(&mut leases, 0, second, None, at(2502));
     assert_eq!(leases.valid_until(), Some(at(2500 + 8000)));
@@ -247,7 +297,10 @@ fn a_grant_to_a_place_whose_renewal_is_under_way_counts_from_before_that() {
 fn a_grant_that_is_told_before_the_place_was_confirmed_stands() {
     let mut leases = over(1);
     let number = enter(&mut leases, 0, 0, 8000);
-    assert_eq!(leases.pushed(0, number, None, Some(Uptime::Unbroken), at(1)), Push::Counts);
+    assert_eq!(
+        leases.pushed(0, number, None, Some(Uptime::Unbroken), at(1)),
+        Push::Counts
+    );
     // The node sent this reply before the grant, but it arrives after the push.
     leases.queued(0, number, at(2));
     assert_eq!(leases.valid_until(), Some(at(8000)));
@@ -260,7 +313,10 @@ fn a_grant_to_a_place_that_was_renewed_since_without_having_the_lease_is_over() 
     let second = enter(&mut leases, 0, 9000, 8000);
     leases.queued(0, second, at(9001));
     // A delayed push for the first request, whose lease has expired.
-    assert_eq!(leases.pushed(0, first, None, Some(Uptime::Unbroken), at(9002)), Push::Stale);
+    assert_eq!(
+        leases.pushed(0, first, None, Some(Uptime::Unbroken), at(9002)),
+        Push::Stale
+    );
     assert_eq!(leases.valid_until(), None);
 }
 
@@ -268,10 +324,16 @@ fn a_grant_to_a_place_that_was_renewed_since_without_having_the_lease_is_over() 
 fn a_grant_from_before_a_yield_is_stale_though_the_yield_is_not_answered_yet() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
-    assert_eq!(leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(1)), Push::Counts);
+    assert_eq!(
+        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(1)),
+        Push::Counts
+    );
     assert_eq!(leases.minority(at(2)), [0]);
     let yielded = yields(&mut leases, 0, 2, 8000);
-    assert_eq!(leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(3)), Push::Stale);
+    assert_eq!(
+        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(3)),
+        Push::Stale
+    );
     assert_eq!(leases.end_on(0), None);
     leases.queued(0, yielded, at(4));
     assert_eq!(
@@ -288,8 +350,8 @@ fn a_lease_counts_for_nothing_as_long_as_a_yield_is_unanswered() {
     let entered = enter(&mut leases, 0, 0, 8000);
     grant(&mut leases, 0, entered, None, at(1));
     yields(&mut leases, 0, 10, 8000);
-    // The yield is lost with its connection, and may still be applied. A new `enter` finds that the lease
-    // still exists.
+    // The yield is lost with its connection, and may still be applied. A new `enter` finds that the
+    // lease still exists.
     let again = enter(&mut leases, 0, 20, 8000);
     grant(&mut leases, 0, again, None, at(21));
     assert_eq!((leases.end_on(0), leases.is_yielding()), (None, true));
@@ -301,7 +363,8 @@ fn what_was_asked_before_a_yield_was_answered_may_have_been_granted_before_it() 
     let entered = enter(&mut leases, 0, 0, 8000);
     grant(&mut leases, 0, entered, None, at(1));
     let yielded = yields(&mut leases, 0, 10, 8000);
-    // This request uses another connection. It reaches the node before the yield, but its reply arrives last.
+    // This request uses another connection. It reaches the node before the yield, but its reply
+    // arrives last.
     let overtaking = enter(&mut leases, 0, 20, 8000);
     leases.queued(0, yielded, at(30));
     grant(&mut leases, 0, overtaking, None, at(31));
@@ -318,7 +381,10 @@ fn what_is_granted_to_the_yield_itself_counts() {
     grant(&mut leases, 0, entered, None, at(1));
     let yielded = yields(&mut leases, 0, 10, 8000);
     grant(&mut leases, 0, yielded, None, at(11));
-    assert_eq!((leases.end_on(0), leases.is_yielding()), (Some(at(10 + 8000)), false));
+    assert_eq!(
+        (leases.end_on(0), leases.is_yielding()),
+        (Some(at(10 + 8000)), false)
+    );
 }
 
 #[test]
@@ -326,12 +392,19 @@ fn a_majority_is_never_yielded() {
     let mut leases = over(3);
     for node in 0..2 {
         let number = enter(&mut leases, node, 0, 8000);
-        assert_eq!(leases.minority(at(1)), if node == 0 { vec![] } else { vec![0] });
+        assert_eq!(
+            leases.minority(at(1)),
+            if node == 0 { vec![] } else { vec![0] }
+        );
         grant(&mut leases, node, number, None, at(1));
     }
     assert_eq!(leases.minority(at(2)), Vec::<usize>::new());
     leases.give_back(at(3));
-    assert_eq!(leases.minority(at(4)), Vec::<usize>::new(), "what is given back is released, not yielded");
+    assert_eq!(
+        leases.minority(at(4)),
+        Vec::<usize>::new(),
+        "what is given back is released, not yielded"
+    );
 }
 
 #[test]
@@ -341,7 +414,10 @@ fn minorities_of_different_ages_do_not_make_a_lock_that_was_lost_before_it_was_h
     grant(&mut leases, 0, early, None, at(1));
     let late = enter(&mut leases, 1, 200, 100);
     grant(&mut leases, 1, late, None, at(201));
-    assert!(!leases.is_past(at(202)), "there was never a majority at one time");
+    assert!(
+        !leases.is_past(at(202)),
+        "there was never a majority at one time"
+    );
     let again = enter(&mut leases, 0, 210, 100);
     grant(&mut leases, 0, again, None, at(211));
     assert_eq!(leases.valid_until(), Some(at(300)));
@@ -354,8 +430,9 @@ fn a_lease_that_is_being_yielded_is_not_yielded_again() {
     grant(&mut leases, 0, entered, None, at(1));
     let renewed = enter(&mut leases, 0, 10, 8000);
     yields(&mut leases, 0, 20, 8000);
-    // An earlier request is answered meanwhile. The node could apply two yields in reverse order, and the
-    // reply to the later one would report a lease that the earlier one has passed to another waiter.
+    // An earlier request is answered meanwhile. The node could apply two yields in reverse order,
+    // and the reply to the later one would report a lease that the earlier one has passed to
+    // another waiter.
     grant(&mut leases, 0, renewed, None, at(21));
     assert_eq!(leases.minority(at(22)), Vec::<usize>::new());
 }

@@ -1,5 +1,5 @@
-//! The rule on a simulated lock: one node, several clients, and callers that arrive at random. Each run
-//! follows from its seed.
+//! The rule on a simulated lock: one node, several clients, and callers that arrive at random. Each
+//! run follows from its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,9 @@ impl World {
             scenario,
             events: BTreeMap::new(),
             planned: 0,
-            monitors: (0..scenario.clients).map(|_| LoadMonitor::default()).collect(),
+            monitors: (0..scenario.clients)
+                .map(|_| LoadMonitor::default())
+                .collect(),
             callers: Vec::new(),
             holder: None,
             queue: BTreeSet::new(),
@@ -97,7 +99,13 @@ impl World {
             Limit::CancelWait | Limit::CancelAll => None,
         };
         let ticket = Ticket::from_micros(arrived.as_nanos() / 1_000);
-        let caller = Caller { ticket, arrived, deadline, needs_another_lock: false, has_returned: false };
+        let caller = Caller {
+            ticket,
+            arrived,
+            deadline,
+            needs_another_lock: false,
+            has_returned: false,
+        };
 
         let number = self.callers.len();
         self.callers.push((caller, State::Waiting));
@@ -112,8 +120,13 @@ impl World {
         }
 
         let measured = Instant::default() + WARM_UP..Instant::default() + END;
-        let served = self.served.iter().filter(|(_, at)| measured.contains(at)).count();
-        let capacity = (END - WARM_UP).div_duration_f64(self.scenario.work + self.scenario.round_trip);
+        let served = self
+            .served
+            .iter()
+            .filter(|(_, at)| measured.contains(at))
+            .count();
+        let capacity =
+            (END - WARM_UP).div_duration_f64(self.scenario.work + self.scenario.round_trip);
         served as f64 / capacity
     }
 
@@ -148,7 +161,9 @@ impl World {
             }
             (Event::NodeRelease, _) => {
                 self.queue.remove(&number);
-                if self.holder.take_if(|holder| *holder == number).is_some() && state != State::Served {
+                if self.holder.take_if(|holder| *holder == number).is_some()
+                    && state != State::Served
+                {
                     self.plan(one_way, Event::ReceiveMiss, number);
                 }
                 self.hand_over(one_way);
@@ -165,10 +180,13 @@ impl World {
             (State::Waiting | State::Away, Limit::Deadline) => {
                 self.monitor(number).record_timeout(waited, now);
             }
-            (State::Waiting | State::Away, _) => self.monitor(number).record_cancellation(waited, now),
+            (State::Waiting | State::Away, _) => {
+                self.monitor(number).record_cancellation(waited, now)
+            }
             (State::Working(since), Limit::CancelAll | Limit::CancelAllBeforeDeadline) => {
                 let worked = now.saturating_since(since);
-                self.monitor(number).record_cancelled_work(waited - worked, worked, now);
+                self.monitor(number)
+                    .record_cancelled_work(waited - worked, worked, now);
             }
             _ => return,
         }
@@ -177,7 +195,11 @@ impl World {
 
     fn release(&mut self, number: usize, state: State, now: Instant) {
         self.callers[number].1 = state;
-        self.plan(now + self.scenario.round_trip / 2, Event::NodeRelease, number);
+        self.plan(
+            now + self.scenario.round_trip / 2,
+            Event::NodeRelease,
+            number,
+        );
     }
 
     fn hand_over(&mut self, grant_arrives: Instant) {
@@ -201,15 +223,23 @@ impl World {
 
 /// Returns a number above 0 and at most 1, by a linear congruential generator.
 fn uniform(state: &mut u64) -> f64 {
-    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+    *state = state
+        .wrapping_mul(6_364_136_223_846_793_005)
+        .wrapping_add(1_442_695_040_888_963_407);
     ((*state >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }
 
 /// Each kind of limit, with one client and with four, for three seeds or for `REDSYNC_SEED`.
 fn scenarios(load: f64) -> Vec<Scenario> {
-    let seeds = std::env::var("REDSYNC_SEED")
-        .map_or(vec![1, 2, 3], |seed| vec![seed.parse().expect("REDSYNC_SEED is a number")]);
-    let limits = [Limit::Deadline, Limit::CancelWait, Limit::CancelAll, Limit::CancelAllBeforeDeadline];
+    let seeds = std::env::var("REDSYNC_SEED").map_or(vec![1, 2, 3], |seed| {
+        vec![seed.parse().expect("REDSYNC_SEED is a number")]
+    });
+    let limits = [
+        Limit::Deadline,
+        Limit::CancelWait,
+        Limit::CancelAll,
+        Limit::CancelAllBeforeDeadline,
+    ];
 
     let mut scenarios = Vec::new();
     for seed in seeds {
@@ -260,7 +290,11 @@ fn work_that_takes_many_round_trips_is_not_cut_off() {
 #[test]
 fn without_the_rule_the_lock_collapses() {
     for scenario in scenarios(20.0) {
-        let goodput = World::new(Scenario { has_rule: false, ..scenario }).run();
+        let goodput = World::new(Scenario {
+            has_rule: false,
+            ..scenario
+        })
+        .run();
 
         assert!(goodput < 0.05, "{goodput:.2} in {scenario:?}");
     }
@@ -270,7 +304,10 @@ fn without_the_rule_the_lock_collapses() {
 fn below_capacity_the_rule_changes_nothing() {
     for scenario in scenarios(0.5) {
         let mut with_rule = World::new(scenario);
-        let mut without_rule = World::new(Scenario { has_rule: false, ..scenario });
+        let mut without_rule = World::new(Scenario {
+            has_rule: false,
+            ..scenario
+        });
         with_rule.run();
         without_rule.run();
 

@@ -40,7 +40,10 @@ fn callers_that_give_up_are_no_overload_by_themselves() {
     monitor.record_missed_hand_over(at(11_000));
     monitor.record_missed_hand_over(at(11_000));
 
-    assert_eq!(monitor.departure(&caller(11_000, Some(300)), ROUND_TRIP, at(11_000)), None);
+    assert_eq!(
+        monitor.departure(&caller(11_000, Some(300)), ROUND_TRIP, at(11_000)),
+        None
+    );
 }
 
 #[test]
@@ -64,7 +67,13 @@ fn an_overload_ends_once_after_a_quiet_second() {
     assert_eq!(monitor.expire(at(11_499)), None);
     assert!(monitor.is_overloaded(at(11_499)));
     assert!(!monitor.is_overloaded(at(11_500)));
-    assert_eq!(monitor.expire(at(11_500)), Some(Overload { duration: millis(500), missed_hand_overs: 3 }));
+    assert_eq!(
+        monitor.expire(at(11_500)),
+        Some(Overload {
+            duration: millis(500),
+            missed_hand_overs: 3
+        })
+    );
     assert_eq!(monitor.expire(at(11_600)), None);
 }
 
@@ -72,7 +81,9 @@ fn an_overload_ends_once_after_a_quiet_second() {
 fn waiters_leave_on_ticks_in_the_second_half_of_their_limit() {
     let monitor = overloaded();
     for time in 10_000..10_500 {
-        let departure = monitor.departure(&caller(time, Some(300)), ROUND_TRIP, at(time)).unwrap();
+        let departure = monitor
+            .departure(&caller(time, Some(300)), ROUND_TRIP, at(time))
+            .unwrap();
 
         assert_eq!(departure.at.as_nanos() % 131_072_000, 0);
         assert!((at(time + 150)..=at(time + 300)).contains(&departure.at));
@@ -85,9 +96,18 @@ fn no_limit_is_too_short_or_too_long_for_the_rule() {
     let mut monitor = overloaded();
     monitor.record_cancelled_work(millis(200), millis(100), at(10_000));
 
-    for limit in [Duration::ZERO, Duration::from_nanos(1), Duration::from_micros(3), Duration::MAX] {
+    for limit in [
+        Duration::ZERO,
+        Duration::from_nanos(1),
+        Duration::from_micros(3),
+        Duration::MAX,
+    ] {
         let deadline = at(10_000) + limit;
-        let caller = Caller { deadline: Some(deadline), needs_another_lock: true, ..caller(10_000, None) };
+        let caller = Caller {
+            deadline: Some(deadline),
+            needs_another_lock: true,
+            ..caller(10_000, None)
+        };
         let departure = monitor.departure(&caller, ROUND_TRIP, at(10_000)).unwrap();
 
         assert!((caller.arrived..=deadline).contains(&departure.at));
@@ -96,7 +116,10 @@ fn no_limit_is_too_short_or_too_long_for_the_rule() {
 
 #[test]
 fn a_caller_without_a_limit_stays_in_a_client_that_cancels_nothing() {
-    assert_eq!(overloaded().departure(&caller(10_000, None), ROUND_TRIP, at(10_000)), None);
+    assert_eq!(
+        overloaded().departure(&caller(10_000, None), ROUND_TRIP, at(10_000)),
+        None
+    );
 }
 
 #[test]
@@ -104,7 +127,10 @@ fn a_cancellation_in_the_middle_of_the_queue_makes_nobody_step_out() {
     let mut monitor = overloaded();
     monitor.record_cancellation(millis(20), at(10_000));
 
-    assert_eq!(monitor.departure(&caller(10_000, None), ROUND_TRIP, at(10_000)), None);
+    assert_eq!(
+        monitor.departure(&caller(10_000, None), ROUND_TRIP, at(10_000)),
+        None
+    );
 }
 
 #[test]

@@ -9,13 +9,23 @@ fn waiting<const N: usize>(tickets: [u64; N]) -> (Timetable<u64>, [Asked<u64>; N
     let mut timetable = Timetable::new(1);
     let asked = tickets.map(|ticket| {
         let token = Token::from_text(format!("token-{ticket}")).unwrap();
-        timetable.join(ticket, &token, (Ticket::from_micros(ticket), START), REFRESH, START)
+        timetable.join(
+            ticket,
+            &token,
+            (Ticket::from_micros(ticket), START),
+            REFRESH,
+            START,
+        )
     });
     (timetable, asked)
 }
 
 fn due(timetable: &mut Timetable<u64>, now: Instant) -> Vec<u64> {
-    timetable.due_places(0, now).into_iter().map(|asked| asked.waiter).collect()
+    timetable
+        .due_places(0, now)
+        .into_iter()
+        .map(|asked| asked.waiter)
+        .collect()
 }
 
 fn holder(left: Duration) -> Holder {
@@ -65,9 +75,16 @@ fn the_pause_after_a_failure_doubles_until_the_node_answers() {
     let (mut timetable, asked) = waiting([1]);
     let pause = |timetable: &mut Timetable<u64>| {
         timetable.failed(0, asked.iter(), START);
-        timetable.next_look(START).unwrap().saturating_since(START).as_millis()
+        timetable
+            .next_look(START)
+            .unwrap()
+            .saturating_since(START)
+            .as_millis()
     };
-    assert_eq!([(); 8].map(|()| pause(&mut timetable)), [20, 40, 80, 160, 320, 640, 1_000, 1_000]);
+    assert_eq!(
+        [(); 8].map(|()| pause(&mut timetable)),
+        [20, 40, 80, 160, 320, 640, 1_000, 1_000]
+    );
     timetable.answered(0, &holder(REFRESH), START);
     assert_eq!(pause(&mut timetable), 20);
 }
@@ -76,7 +93,9 @@ fn the_pause_after_a_failure_doubles_until_the_node_answers() {
 fn a_minority_is_yielded_after_a_window_that_doubles_if_that_was_in_vain() {
     let (mut timetable, [Asked { token, .. }]) = waiting([1]);
     for (window, in_vain) in [(10, true), (20, true), (40, false), (10, false)] {
-        let at = timetable.schedule_yield(&token, Some(10 * MS), START).unwrap();
+        let at = timetable
+            .schedule_yield(&token, Some(10 * MS), START)
+            .unwrap();
         assert!((window..2 * window).contains(&at.saturating_since(START).as_millis()));
         assert!(timetable.due_yield(at - MS).is_none() && timetable.due_yield(at).is_some());
         timetable.yielded(&token, in_vain);
@@ -100,9 +119,13 @@ fn nothing_is_due_for_a_waiter_that_has_left() {
     timetable.schedule_yield(&token, Some(MS), START);
     timetable.leave(&token, START);
     assert!(
-        due(&mut timetable, START + REFRESH).is_empty() && timetable.due_yield(START + REFRESH).is_none()
+        due(&mut timetable, START + REFRESH).is_empty()
+            && timetable.due_yield(START + REFRESH).is_none()
     );
-    assert_eq!([START, START + LINGER].map(|now| timetable.next_look(now)), [Some(START + LINGER), None]);
+    assert_eq!(
+        [START, START + LINGER].map(|now| timetable.next_look(now)),
+        [Some(START + LINGER), None]
+    );
     assert_eq!(timetable.forget(&token, START), Some(1));
 }
 

@@ -1,5 +1,5 @@
-//! The task that sends a [`Queue`]'s requests. It renews the queue entries of all waiters in one batch for
-//! each node, sends their yields, and passes each reply back to the queue.
+//! The task that sends a [`Queue`]'s requests. It renews the queue entries of all waiters in one
+//! batch for each node, sends their yields, and passes each reply back to the queue.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -38,12 +38,19 @@ impl Heartbeat {
         }
     }
 
-    /// Lets the first waiter poll the nodes that cannot push. Returns when it does so next, if there are any.
+    /// Lets the first waiter poll the nodes that cannot push. Returns when it does so next, if
+    /// there are any.
     ///
-    /// Waiters usually poll less often the further back they have entered. But under overload, most of those
-    /// ahead of them leave, so their turn comes much sooner than that.
+    /// Waiters usually poll less often the further back they have entered. But under overload, most
+    /// of those ahead of them leave, so their turn comes much sooner than that.
     fn poll_under_overload(&mut self, now: Instant) -> Option<Instant> {
-        let intervals: Vec<_> = self.queue.views.lock().iter().map(|view| view.poll_interval).collect();
+        let intervals: Vec<_> = self
+            .queue
+            .views
+            .lock()
+            .iter()
+            .map(|view| view.poll_interval)
+            .collect();
         let shortest = intervals.iter().flatten().min()?;
 
         if self.next_poll <= now {
@@ -66,7 +73,8 @@ impl Heartbeat {
         Poll::Pending
     }
 
-    /// Allows the next batch of renewals to the node of `request`. Each node has only one batch in flight.
+    /// Allows the next batch of renewals to the node of `request`. Each node has only one batch in
+    /// flight.
     fn reopen_node(&self, request: &Request) {
         if !request.is_yield() {
             self.queue.timetable.lock().reopen(request.index);
@@ -94,19 +102,38 @@ impl Job for Heartbeat {
                 (entry, number)
             });
             if parts.len() > 0 {
-                self.sent.push(Request::new(&self.engine, index, RequestKind::Enter, parts.collect()));
+                self.sent.push(Request::new(
+                    &self.engine,
+                    index,
+                    RequestKind::Enter,
+                    parts.collect(),
+                ));
             }
         }
         while let Some(entry) = timetable.due_yield(now) {
-            let Some((number, minority)) = entry.waiter.state.yield_minority() else { continue };
-            let request =
-                |index| Request::new(&self.engine, index, RequestKind::Yield, vec![(entry.clone(), number)]);
+            let Some((number, minority)) = entry.waiter.state.yield_minority() else {
+                continue;
+            };
+            let request = |index| {
+                Request::new(
+                    &self.engine,
+                    index,
+                    RequestKind::Yield,
+                    vec![(entry.clone(), number)],
+                )
+            };
             self.sent.extend(minority.into_iter().map(request));
         }
 
-        // Even after all waiters have left, the task stays for outstanding replies and until an overload ends.
-        let next = timetable.next_look(now).or((!self.sent.is_empty()).then(|| now + LINGER));
-        next.into_iter().chain(overload_ends_at).chain(next_poll).min()
+        // Even after all waiters have left, the task stays for outstanding replies and until an
+        // overload ends.
+        let next = timetable
+            .next_look(now)
+            .or((!self.sent.is_empty()).then(|| now + LINGER));
+        next.into_iter()
+            .chain(overload_ends_at)
+            .chain(next_poll)
+            .min()
     }
 
     async fn wait_for_event(&mut self) {
@@ -116,14 +143,19 @@ impl Job for Heartbeat {
     }
 
     fn take_over(&mut self, now: Instant) {
-        // The replies to the previous task's requests may never be handled, so all entries are renewed at
-        // once.
+        // The replies to the previous task's requests may never be handled, so all entries are
+        // renewed at once.
         for index in self.engine.everyone() {
             let mut timetable = self.queue.timetable.lock();
             timetable.reopen(index);
             timetable.interrupted(index, now);
         }
-        for handle in self.queue.handles().iter().filter(|handle| handle.state.yields_lost()) {
+        for handle in self
+            .queue
+            .handles()
+            .iter()
+            .filter(|handle| handle.state.yields_lost())
+        {
             handle.changed.notify_one();
         }
     }
@@ -136,11 +168,13 @@ impl Job for Heartbeat {
 
 impl Drop for Heartbeat {
     fn drop(&mut self) {
-        // Another task may have taken over while requests were in flight. They finish in the background, so
-        // that they do not hold it up.
+        // Another task may have taken over while requests were in flight. They finish in the
+        // background, so that they do not hold it up.
         for request in std::mem::take(&mut self.sent) {
             self.reopen_node(&request);
-            self.engine.tasks.run(Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request));
+            self.engine
+                .tasks
+                .run(Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request));
         }
         self.queue.scheduler.wake_at(self.engine.clock.now());
         if let Some(waiters) = self.queue.waiters.upgrade() {
@@ -163,7 +197,11 @@ impl Request {
         let place = |(entry, number): &Part| entry.waiter.state.queue_entry(entry.ticket, *number);
         let places: Vec<Place> = parts.iter().map(place).collect();
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
-        let timeout = configs.clone().map(|config| config.timing.timeout).max().unwrap_or_default();
+        let timeout = configs
+            .clone()
+            .map(|config| config.timing.timeout)
+            .max()
+            .unwrap_or_default();
         let has_restart_guard = configs.any(|config| config.settings.restart_guard);
         let (node, client) = (Arc::clone(&engine.nodes[index]), engine.client.clone());
         let (clock, deadline) = (Arc::clone(&engine.clock), engine.clock.now() + timeout);
@@ -174,20 +212,42 @@ impl Request {
                     _ => node.enter(&client, &places).await?,
                 };
                 if entered.places.len() != places.len() {
-                    return Err(NodeFault::nonsense("the node answered for another number of places"));
+                    return Err(NodeFault::nonsense(
+                        "the node answered for another number of places",
+                    ));
                 }
-                let has_granted = entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_)));
+                let has_granted = entered
+                    .places
+                    .iter()
+                    .any(|placed| matches!(placed, Placed::Granted(_)));
                 Ok((
                     entered,
-                    uptime_if(has_restart_guard && has_granted, &*node, &places[0].claim.name).await?,
+                    uptime_if(
+                        has_restart_guard && has_granted,
+                        &*node,
+                        &places[0].claim.name,
+                    )
+                    .await?,
                 ))
             };
             until(&*clock, Some(deadline), answer)
                 .await
-                .ok_or_else(|| NodeError::Timeout { node: node.to_string(), after: timeout })?
-                .map_err(|source| NodeError::Failed { node: node.to_string(), source })
+                .ok_or_else(|| NodeError::Timeout {
+                    node: node.to_string(),
+                    after: timeout,
+                })?
+                .map_err(|source| NodeError::Failed {
+                    node: node.to_string(),
+                    source,
+                })
         };
-        Self { index, kind, parts, reply: Box::pin(reply), is_answered: false }
+        Self {
+            index,
+            kind,
+            parts,
+            reply: Box::pin(reply),
+            is_answered: false,
+        }
     }
 
     pub(super) const fn is_yield(&self) -> bool {
@@ -201,8 +261,8 @@ impl Request {
     }
 }
 
-/// Records a lost reply if the runtime ends first. A waiter whose yield is lost is woken, because it needs a
-/// new token.
+/// Records a lost reply if the runtime ends first. A waiter whose yield is lost is woken, because
+/// it needs a new token.
 impl Drop for Request {
     fn drop(&mut self) {
         if self.is_answered {

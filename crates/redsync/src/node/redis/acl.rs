@@ -1,5 +1,5 @@
-//! Quotes keys and user names for the `ACL SETUSER` commands that our messages suggest. An operator pastes
-//! them into `redis-cli`.
+//! Quotes keys and user names for the `ACL SETUSER` commands that our messages suggest. An operator
+//! pastes them into `redis-cli`.
 //!
 //! The names are untrusted input. None may turn into a wildcard or an extra rule.
 
@@ -10,9 +10,9 @@ use crate::protocol::words::clean;
 
 /// Returns the pattern for `key`.
 ///
-/// Wildcards are escaped by brackets, because a shell would remove a backslash. A rule cannot contain a
-/// space, and `redis-cli` interprets quotes. So spaces, quotes and invisible bytes become a negated class,
-/// which excludes all other visible ASCII characters.
+/// Wildcards are escaped by brackets, because a shell would remove a backslash. A rule cannot
+/// contain a space, and `redis-cli` interprets quotes. So spaces, quotes and invisible bytes become
+/// a negated class, which excludes all other visible ASCII characters.
 pub(super) fn pattern_of(key: &str) -> String {
     let mut pattern = String::with_capacity(key.len());
     for letter in key.chars() {

@@ -1,7 +1,8 @@
 //! Acquires and extends leases.
 //!
-//! An exclusive lease without a fence is a plain `SET NX PX`. Fences, readers and extensions need a script.
-//! On a busy connection, fenced acquisitions and extensions first try to join a batch; see `batch`.
+//! An exclusive lease without a fence is a plain `SET NX PX`. Fences, readers and extensions need a
+//! script. On a busy connection, fenced acquisitions and extensions first try to join a batch; see
+//! `batch`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -41,23 +42,28 @@ impl RedisNode {
                 Ok(Found::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
                     Box::pin(self.taken_by(claim, &holder)).await
                 }
-                // If the token already has the lease, `SET NX` did not restart its expiry. The script does.
-                Ok(Found::Value(_) | Found::Unclear) => Box::pin(self.acquire_by_script(claim)).await,
+                // If the token already has the lease, `SET NX` did not restart its expiry. The
+                // script does.
+                Ok(Found::Value(_) | Found::Unclear) => {
+                    Box::pin(self.acquire_by_script(claim)).await
+                }
                 Err(fault) if fault.remedy().is_some() => {
                     Err(Box::pin(self.with_missing_permissions(&claim.name, fault)).await)
                 }
                 Err(fault) => {
-                    // Another program keeps a large value under this name, and the reply has cost us the
-                    // connection. Later attempts use the script, which truncates the value.
-                    self.has_large_values.fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
+                    // Another program keeps a large value under this name, and the reply has cost
+                    // us the connection. Later attempts use the script, which truncates the value.
+                    self.has_large_values
+                        .fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
                     Err(fault)
                 }
             }
         })
     }
 
-    /// The answer to a `SET` that has found `value`. `SET` does not tell the key's TTL. If the value is too short
-    /// to be a token, only the TTL shows whether it is data that errors must not quote, so the script reads it.
+    /// The answer to a `SET` that has found `value`. `SET` does not tell the key's TTL. If the
+    /// value is too short to be a token, only the TTL shows whether it is data that errors must not
+    /// quote, so the script reads it.
     async fn taken_by(&self, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
         let holder = holder_of(value, TimeLeft::Unknown);
         let if_long_lived = holder_of(value, TimeLeft::For(Duration::MAX));
@@ -79,20 +85,26 @@ impl RedisNode {
         }
     }
 
-    /// As [`set`](Self::set), but by two commands. Only the first decides the result. If `proves` is true,
-    /// the second tests whether the server supports `SET NX GET`: the key exists by then, so it must return a
-    /// value.
+    /// As [`set`](Self::set), but by two commands. Only the first decides the result. If `proves`
+    /// is true, the second tests whether the server supports `SET NX GET`: the key exists by then,
+    /// so it must return a value.
     async fn set_and_read(&self, claim: &Claim, proves: bool) -> Result<Found, NodeFault> {
-        let read =
-            if proves { set_command(claim).arg("GET") } else { Command::new("GET").arg(claim.name.as_str()) };
-        let (set, read) = tokio::join!(biased; self.execute(set_command(claim)), self.execute(read));
+        let read = if proves {
+            set_command(claim).arg("GET")
+        } else {
+            Command::new("GET").arg(claim.name.as_str())
+        };
+        let (set, read) =
+            tokio::join!(biased; self.execute(set_command(claim)), self.execute(read));
         let works = match &read {
             Ok(Reply::Text(_)) => Some(true),
             Ok(_) => Some(false),
             Err(fault) => (fault.code() == Some("ERR")).then_some(false),
         };
         if let Some(works) = works.filter(|_| proves && set.is_ok()) {
-            self.capabilities(&claim.name, |capabilities| capabilities.set_get.settle(works));
+            self.capabilities(&claim.name, |capabilities| {
+                capabilities.set_get.settle(works)
+            });
         }
         match (set, read) {
             (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(Found::Free),
@@ -102,7 +114,10 @@ impl RedisNode {
             (Ok(reply), _) => Err(unexpected("SET", &reply)),
             // The second command may have set the lease.
             (Err(fault), read)
-                if proves && !read.as_ref().is_err_and(|fault| fault.applied() == Applied::No) =>
+                if proves
+                    && !read
+                        .as_ref()
+                        .is_err_and(|fault| fault.applied() == Applied::No) =>
             {
                 Err(fault.perhaps_applied())
             }
@@ -113,7 +128,9 @@ impl RedisNode {
     async fn acquire_by_script(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
         let keys = [Keys::of(&claim.name).lease()];
         let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE, &keys, |command| {
-            command.arg(claim.token.as_str()).number(claim.expiry.as_millis())
+            command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis())
         });
         match reply.await? {
             Reply::Nil => Ok(Acquired::Granted(None)),
@@ -122,7 +139,8 @@ impl RedisNode {
         }
     }
 
-    /// Acquires the lease with a fence in a batch. Returns `None` if the request must be sent individually.
+    /// Acquires the lease with a fence in a batch. Returns `None` if the request must be sent
+    /// individually.
     async fn acquire_in_batch(
         &self,
         claim: &Claim,
@@ -133,9 +151,17 @@ impl RedisNode {
         }
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
             let of_lock = Keys::of(&claim.name);
-            let arguments = arguments.arg("f").arg(claim.token.as_str()).number(claim.expiry.as_millis());
-            let arguments = arguments.number(proposal.fence.as_u64()).number(millis(proposal.retention));
-            (keys.joined(&of_lock.lease()).joined(&of_lock.fence()), arguments)
+            let arguments = arguments
+                .arg("f")
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
+            let arguments = arguments
+                .number(proposal.fence.as_u64())
+                .number(millis(proposal.retention));
+            (
+                keys.joined(&of_lock.lease()).joined(&of_lock.fence()),
+                arguments,
+            )
         });
         let Some(batch) = batch else { return Ok(None) };
         match batch.await? {
@@ -146,20 +172,31 @@ impl RedisNode {
         }
     }
 
-    async fn acquire_fenced(&self, claim: &Claim, proposal: Proposal) -> Result<Acquired, NodeFault> {
+    async fn acquire_fenced(
+        &self,
+        claim: &Claim,
+        proposal: Proposal,
+    ) -> Result<Acquired, NodeFault> {
         if let Some(acquired) = self.acquire_in_batch(claim, proposal).await? {
             return Ok(acquired);
         }
         let keys = Keys::of(&claim.name);
         let keys = [keys.lease(), keys.fence()];
         let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE_FENCED, &keys, |command| {
-            let command = command.arg(claim.token.as_str()).number(claim.expiry.as_millis());
-            command.number(proposal.fence.as_u64()).number(millis(proposal.retention))
+            let command = command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
+            command
+                .number(proposal.fence.as_u64())
+                .number(millis(proposal.retention))
         });
         match reply.await? {
             Reply::Int(counter) => match fence_at(counter) {
                 fence @ Some(_) => Ok(Acquired::Granted(fence)),
-                None => Err(unexpected("the fenced acquire script", &Reply::Int(counter))),
+                None => Err(unexpected(
+                    "the fenced acquire script",
+                    &Reply::Int(counter),
+                )),
             },
             Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
             reply => Err(unexpected("the fenced acquire script", &reply)),
@@ -169,14 +206,20 @@ impl RedisNode {
     async fn acquire_shared(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
         let (keys, (fence, retention)) = (Keys::of(&claim.name).all(), numbers(claim.fence));
         let arguments = |command: Command| {
-            let command = command.arg(claim.token.as_str()).number(claim.expiry.as_millis());
+            let command = command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
             command.number(fence).number(retention)
         };
         let (script, mut repeated_calls) = (&scripts::ACQUIRE_SHARED, RepeatedCalls::default());
-        let mut reply = self.run_on_primary(&claim.name, script, &keys, arguments).await?;
+        let mut reply = self
+            .run_on_primary(&claim.name, script, &keys, arguments)
+            .await?;
         while reply == Reply::Int(0) {
             repeated_calls.pause().await;
-            reply = self.run_on_primary(&claim.name, script, &keys, arguments).await?;
+            reply = self
+                .run_on_primary(&claim.name, script, &keys, arguments)
+                .await?;
         }
         match reply {
             Reply::Nil => Ok(Acquired::Granted(None)),
@@ -186,54 +229,88 @@ impl RedisNode {
         }
     }
 
-    pub(crate) async fn extend_lease(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+    pub(crate) async fn extend_lease(
+        &self,
+        claim: &Claim,
+        if_free: IfFree,
+    ) -> Result<Extended, NodeFault> {
         if let Some(extended) = self.extend_in_batch(claim, if_free).await? {
             return Ok(extended);
         }
         let (fence, retention) = numbers(claim.fence);
         let arguments = |command: Command| {
-            let command = command.arg(claim.token.as_str()).number(claim.expiry.as_millis());
-            command.number((if_free == IfFree::Retake).into()).number(fence).number(retention)
+            let command = command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
+            command
+                .number((if_free == IfFree::Retake).into())
+                .number(fence)
+                .number(retention)
         };
         let keys = Keys::of(&claim.name);
-        let (sole, shared) = ([keys.lease(), keys.fence()], [keys.lease(), keys.readers(), keys.fence()]);
-        // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if one of its
-        // keys does not exist.
+        let (sole, shared) = (
+            [keys.lease(), keys.fence()],
+            [keys.lease(), keys.readers(), keys.fence()],
+        );
+        // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
+        // one of its keys does not exist.
         let (script, keys) = match (claim.token.is_shared(), fence) {
             (false, 0) => (&scripts::EXTEND, &sole[..1]),
             (false, _) => (&scripts::EXTEND, &sole[..]),
             (true, 0) => (&scripts::EXTEND_SHARED, &shared[..2]),
             (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
         };
-        Ok(match self.run_on_primary(&claim.name, script, keys, arguments).await? {
-            Reply::Int(2) => Extended::Retaken,
-            Reply::Int(1) => Extended::Extended(None),
-            Reply::Int(counter @ ..0) if fence > 0 => Extended::Extended(fence_at(counter.saturating_neg())),
-            Reply::Int(0) => Extended::NotHeld,
-            Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
-            reply => return Err(unexpected("the extend script", &reply)),
-        })
+        Ok(
+            match self
+                .run_on_primary(&claim.name, script, keys, arguments)
+                .await?
+            {
+                Reply::Int(2) => Extended::Retaken,
+                Reply::Int(1) => Extended::Extended(None),
+                Reply::Int(counter @ ..0) if fence > 0 => {
+                    Extended::Extended(fence_at(counter.saturating_neg()))
+                }
+                Reply::Int(0) => Extended::NotHeld,
+                Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
+                reply => return Err(unexpected("the extend script", &reply)),
+            },
+        )
     }
 
     /// Extends the lease in a batch. Returns `None` if the request must be sent individually.
-    async fn extend_in_batch(&self, claim: &Claim, if_free: IfFree) -> Result<Option<Extended>, NodeFault> {
+    async fn extend_in_batch(
+        &self,
+        claim: &Claim,
+        if_free: IfFree,
+    ) -> Result<Option<Extended>, NodeFault> {
         if if_free == IfFree::Retake || claim.token.is_shared() {
             return Ok(None);
         }
         let (fence, retention) = numbers(claim.fence);
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
             let of_lock = Keys::of(&claim.name);
-            let (keys, kind) = (keys.joined(&of_lock.lease()), if fence > 0 { "x" } else { "e" });
-            let arguments = arguments.arg(kind).arg(claim.token.as_str()).number(claim.expiry.as_millis());
+            let (keys, kind) = (
+                keys.joined(&of_lock.lease()),
+                if fence > 0 { "x" } else { "e" },
+            );
+            let arguments = arguments
+                .arg(kind)
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
             match fence {
                 0 => (keys, arguments),
-                _ => (keys.joined(&of_lock.fence()), arguments.number(fence).number(retention)),
+                _ => (
+                    keys.joined(&of_lock.fence()),
+                    arguments.number(fence).number(retention),
+                ),
             }
         });
         let Some(batch) = batch else { return Ok(None) };
         Ok(match batch.await? {
             Reply::Int(1) => Some(Extended::Extended(None)),
-            Reply::Int(counter) if fence > 0 => Some(Extended::Extended(fence_at(counter.saturating_neg()))),
+            Reply::Int(counter) if fence > 0 => {
+                Some(Extended::Extended(fence_at(counter.saturating_neg())))
+            }
             _ => None,
         })
     }
@@ -249,8 +326,13 @@ enum Found {
 }
 
 fn set_command(claim: &Claim) -> Command {
-    let set = Command::new("SET").arg(claim.name.as_str()).arg(claim.token.as_str());
-    set.arg("NX").arg("PX").number(claim.expiry.as_millis()).with_effect(Effect::Grants)
+    let set = Command::new("SET")
+        .arg(claim.name.as_str())
+        .arg(claim.token.as_str());
+    set.arg("NX")
+        .arg("PX")
+        .number(claim.expiry.as_millis())
+        .with_effect(Effect::Grants)
 }
 
 /// Returns the command that extends a lease, without a fence and on any connection.
@@ -260,5 +342,10 @@ pub(super) fn plain_extension(claim: &Claim) -> Command {
         true => scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()]),
         false => scripts::EXTEND.by_source(&[keys.lease()]),
     };
-    script.arg(claim.token.as_str()).number(claim.expiry.as_millis()).number(0).number(0).number(0)
+    script
+        .arg(claim.token.as_str())
+        .number(claim.expiry.as_millis())
+        .number(0)
+        .number(0)
+        .number(0)
 }

@@ -1,10 +1,11 @@
-//! Batches: on a busy connection, one call of `batch.lua` serves the requests of many callers. This file
-//! decides when a request may join a batch. `wire::requests` collects the batch, and distributes its replies.
+//! Batches: on a busy connection, one call of `batch.lua` serves the requests of many callers. This
+//! file decides when a request may join a batch. `wire::requests` collects the batch, and
+//! distributes its replies.
 //!
-//! SAFETY RULE (protocol §5): a proxy sends a script to the shard of its first key, and may forward HELLO and
-//! INFO unchanged. A batch would then grant locks that are held on another shard. So a batch grants nothing
-//! until the server has proved that it is not sharded. Extensions and releases need no proof: on a wrong
-//! shard they find no lease, and their callers repeat them individually.
+//! SAFETY RULE (protocol §5): a proxy sends a script to the shard of its first key, and may forward
+//! HELLO and INFO unchanged. A batch would then grant locks that are held on another shard. So a
+//! batch grants nothing until the server has proved that it is not sharded. Extensions and releases
+//! need no proof: on a wrong shard they find no lease, and their callers repeat them individually.
 
 use std::sync::Arc;
 
@@ -19,9 +20,9 @@ use super::{RedisNode, Server, keys, scripts};
 use crate::protocol::LockName;
 
 impl RedisNode {
-    /// Adds a request for the lock `name` to a batch, which costs the server less than one script per
-    /// request. `add` appends its keys and arguments in the format of `batch.lua`. After `None`, or the reply
-    /// nil, the caller must send the request individually.
+    /// Adds a request for the lock `name` to a batch, which costs the server less than one script
+    /// per request. `add` appends its keys and arguments in the format of `batch.lua`. After
+    /// `None`, or the reply nil, the caller must send the request individually.
     pub(crate) fn batch(
         &self,
         name: &LockName,
@@ -34,44 +35,54 @@ impl RedisNode {
         Some(Executing::Link(Exchange::sent(&link.shared, live, reply)))
     }
 
-    /// Returns the open connection, if a request with `effect` may be written to it directly. That is not so
-    /// in a cluster or behind a proxy, where each request belongs to a shard. Nor is it for a grant that
-    /// needs a check, such as that of the epoch.
+    /// Returns the open connection, if a request with `effect` may be written to it directly. That
+    /// is not so in a cluster or behind a proxy, where each request belongs to a shard. Nor is it
+    /// for a grant that needs a check, such as that of the epoch.
     pub(crate) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
-        let Server::Link(link) = &self.server else { return None };
+        let Server::Link(link) = &self.server else {
+            return None;
+        };
         Some((
             link,
             link.live().filter(|live| {
-                live.capabilities.has_all_keys() && (effect == Effect::None || !live.checks_grants())
+                live.capabilities.has_all_keys()
+                    && (effect == Effect::None || !live.checks_grants())
             })?,
         ))
     }
 
-    /// True if the server has proved that it has all keys. Begins the proof when the connection is first busy
-    /// enough for batches.
+    /// True if the server has proved that it has all keys. Begins the proof when the connection is
+    /// first busy enough for batches.
     ///
-    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding proxy, some
-    /// of these `DEL`s go to another shard and find nothing.
+    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
+    /// proxy, some of these `DEL`s go to another shard and find nothing.
     pub(crate) fn is_unsharded(&self, name: &LockName) -> bool {
         match self.capabilities(name, |capabilities| capabilities.unsharded.get()) {
             Proof::Open => {}
             proof => return proof == Proof::Holds,
         }
-        let busy = self.plain_connection(Effect::Grants).filter(|(_, live)| live.wire.is_busy());
+        let busy = self
+            .plain_connection(Effect::Grants)
+            .filter(|(_, live)| live.wire.is_busy());
         let Some((_, live)) = busy.filter(|(_, live)| live.capabilities.unsharded.begin()) else {
             return false;
         };
         let keys = keys::spread(name, KEYS);
         let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
         drop(live.wire.send(&scripts::SPREAD.by_source(&parts)));
-        let deleted: Vec<_> = keys.iter().map(|key| live.wire.send(&Command::new("DEL").arg(key))).collect();
+        let deleted: Vec<_> = keys
+            .iter()
+            .map(|key| live.wire.send(&Command::new("DEL").arg(key)))
+            .collect();
         let connection = Arc::downgrade(&live);
         live.runtime.spawn(async move {
             let mut has_all = true;
             for reply in deleted {
                 has_all &= matches!(reply.await, Ok(Value::Int(1)));
             }
-            connection.upgrade().inspect(|live| live.capabilities.unsharded.settle(has_all));
+            connection
+                .upgrade()
+                .inspect(|live| live.capabilities.unsharded.settle(has_all));
         });
         false
     }

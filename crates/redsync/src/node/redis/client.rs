@@ -22,27 +22,28 @@ use crate::node::{Answer, NodeFault};
 pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends `command` once and returns its reply.
     ///
-    /// Never send a command twice, not even after a reconnect: the second would report the lease of the first
-    /// as taken. Send commands in the order of the calls. The client needs no deadline, because the caller
-    /// drops the future when its time is up.
+    /// Never send a command twice, not even after a reconnect: the second would report the lease of
+    /// the first as taken. Send commands in the order of the calls. The client needs no deadline,
+    /// because the caller drops the future when its time is up.
     ///
-    /// If the server answers `READONLY`, it may have been demoted. Resolve its name again and reconnect.
-    /// Otherwise the client never notices a failover behind a stable address.
+    /// If the server answers `READONLY`, it may have been demoted. Resolve its name again and
+    /// reconnect. Otherwise the client never notices a failover behind a stable address.
     ///
     /// # Errors
     ///
-    /// * [`NodeFault::refused`](crate::node::NodeFault::refused) for an error reply, with its first word as
-    ///   the code.
-    /// * [`NodeFault::unreachable`](crate::node::NodeFault::unreachable) if the command was certainly not
-    ///   sent.
+    /// * [`NodeFault::refused`](crate::node::NodeFault::refused) for an error reply, with its first
+    ///   word as the code.
+    /// * [`NodeFault::unreachable`](crate::node::NodeFault::unreachable) if the command was
+    ///   certainly not sent.
     /// * [`NodeFault::disconnected`](crate::node::NodeFault::disconnected) if the reply was lost.
     fn execute(&self, command: Command) -> Answer<'_, Reply>;
 
-    /// Subscribes to `channel`, now and after each reconnect, and passes its messages to `messages`.
+    /// Subscribes to `channel`, now and after each reconnect, and passes its messages to
+    /// `messages`.
     ///
-    /// Completes with `true` once the server has confirmed the subscription. Completes with `false` if this
-    /// client cannot subscribe; waiters then poll the node. Call [`Messages::interrupted`] after a reconnect,
-    /// because messages may have been lost.
+    /// Completes with `true` once the server has confirmed the subscription. Completes with `false`
+    /// if this client cannot subscribe; waiters then poll the node. Call [`Messages::interrupted`]
+    /// after a reconnect, because messages may have been lost.
     ///
     /// # Errors
     ///
@@ -59,13 +60,16 @@ pub struct Messages {
 
 impl Messages {
     pub(crate) fn new(channel: &str, pushes: &Arc<Pushes>) -> Self {
-        Self { channel: channel.into(), pushes: Arc::clone(pushes) }
+        Self {
+            channel: channel.into(),
+            pushes: Arc::clone(pushes),
+        }
     }
 
     /// Passes on a message that was published on the channel.
     pub fn message(&self, payload: &[u8]) {
-        // SAFETY RULE (protocol §5): the program's client may lead to a proxy, so the waiter must confirm
-        // each pushed grant.
+        // SAFETY RULE (protocol §5): the program's client may lead to a proxy, so the waiter must
+        // confirm each pushed grant.
         self.pushes.message(&self.channel, payload, false);
     }
 
@@ -96,7 +100,10 @@ impl Reply {
             Value::Int(number) => Ok(Self::Int(number)),
             Value::Text(text) => Ok(Self::Text(text)),
             Value::Array(values) => Ok(Self::Array(
-                values.into_iter().map(|value| Self::read(value, account)).collect::<Result<_, _>>()?,
+                values
+                    .into_iter()
+                    .map(|value| Self::read(value, account))
+                    .collect::<Result<_, _>>()?,
             )),
             Value::Error(error) => Err(refused(error.code(), error.details(), account)),
         }

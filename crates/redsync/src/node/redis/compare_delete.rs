@@ -1,9 +1,10 @@
-//! A release without a script, by the server's own compare-and-delete command: `DELIFEQ` or `DELEX`.
+//! A release without a script, by the server's own compare-and-delete command: `DELIFEQ` or
+//! `DELEX`.
 //!
-//! That command ignores the queue. So a `ZCARD` of the queue follows in the same write, and if there is a
-//! waiter, the release script hands the free lock over. A newcomer may take the lock in between and overtake
-//! the waiter. Therefore a client uses this path only after it has found many locks free in a row, and only
-//! until such a release first finds a waiter.
+//! That command ignores the queue. So a `ZCARD` of the queue follows in the same write, and if
+//! there is a waiter, the release script hands the free lock over. A newcomer may take the lock in
+//! between and overtake the waiter. Therefore a client uses this path only after it has found many
+//! locks free in a row, and only until such a release first finds a waiter.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +32,13 @@ impl RedisNode {
         if is_free {
             self.recently_queued.remove(name);
         }
-        let count = |run| if is_free { (run < FREE_IN_A_ROW).then_some(run + 1) } else { Some(0) };
+        let count = |run| {
+            if is_free {
+                (run < FREE_IN_A_ROW).then_some(run + 1)
+            } else {
+                Some(0)
+            }
+        };
         _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
     }
 
@@ -43,7 +50,10 @@ impl RedisNode {
     ) -> Result<Remaining, NodeFault> {
         let is_uncontended =
             self.free_in_a_row.load(Relaxed) == FREE_IN_A_ROW && self.may_delete.load(Relaxed);
-        let Some((link, live)) = is_uncontended.then(|| self.plain_connection(Effect::None)).flatten() else {
+        let Some((link, live)) = is_uncontended
+            .then(|| self.plain_connection(Effect::None))
+            .flatten()
+        else {
             return Ok(Remaining::Everything);
         };
         let delete = match live.capabilities.delete_if {
@@ -51,16 +61,22 @@ impl RedisNode {
             Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
             None => return Ok(Remaining::Everything),
         };
-        // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later waiter
-        // finds the lock free.
-        let commands = [&delete.arg(token.as_str()), &Command::new("ZCARD").joined(&Keys::of(name).queue())];
+        // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later
+        // waiter finds the lock free.
+        let commands = [
+            &delete.arg(token.as_str()),
+            &Command::new("ZCARD").joined(&Keys::of(name).queue()),
+        ];
         let [deleted, waiting] = live.wire.send_all(commands);
         let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
         let waiting = Exchange::sent(&link.shared, live, waiting).await;
         let (left, must_stop) = match (deleted, waiting) {
             (Value::Int(1), Ok(Value::Int(0))) => (Remaining::Nothing, false),
             (Value::Int(1), _) => (Remaining::HandOver, true),
-            (Value::Error(error), _) => (Remaining::Everything, matches!(error.code(), "NOPERM" | "ERR")),
+            (Value::Error(error), _) => (
+                Remaining::Everything,
+                matches!(error.code(), "NOPERM" | "ERR"),
+            ),
             _ => (Remaining::Everything, false),
         };
         if must_stop {
@@ -70,6 +86,6 @@ impl RedisNode {
     }
 }
 
-/// How many locks in a row must be free before we release without Lua. Short-lived processes never get there;
-/// busy services do at once.
+/// How many locks in a row must be free before we release without Lua. Short-lived processes never
+/// get there; busy services do at once.
 const FREE_IN_A_ROW: u32 = 100;

@@ -1,15 +1,15 @@
 //! Extends leases while a new primary takes over.
 //!
-//! An extension on a new primary proves nothing while a *rival*, any other server, may still grant the lock.
-//! By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*, the primary that
-//! the client has left, can shorten that time: it extends the lease too, or shows that it has stopped
-//! granting. The node reports the remaining time in its fault, and the guard compares it with the validity of
-//! its own lease.
+//! An extension on a new primary proves nothing while a *rival*, any other server, may still grant
+//! the lock. By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*,
+//! the primary that the client has left, can shorten that time: it extends the lease too, or shows
+//! that it has stopped granting. The node reports the remaining time in its fault, and the guard
+//! compares it with the validity of its own lease.
 //!
-//! A new primary may refuse writes until a replica has copied its data. Its *pause*, the time in which its
-//! grants do not count, begins only then, so the pause protects the holder as an extension would. The lease
-//! may expire on the server meanwhile. The node *carries* such a lease: it remembers the lease, and restores
-//! it as soon as it can. See protocol §10.
+//! A new primary may refuse writes until a replica has copied its data. Its *pause*, the time in
+//! which its grants do not count, begins only then, so the pause protects the holder as an
+//! extension would. The lease may expire on the server meanwhile. The node *carries* such a lease:
+//! it remembers the lease, and restores it as soon as it can. See protocol §10.
 //!
 //! This file sends the requests. The protocol's module `failover` decides what their replies mean.
 
@@ -39,13 +39,20 @@ use crate::protocol::{Instant, LockName, Token};
 impl RedisNode {
     /// Extends a lease on a node that may fail over.
     ///
-    /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there, it may
-    /// grant the lock to another client. So the extension fails while there may be a rival, although the
-    /// server has applied it.
-    pub(super) async fn extend_guarded(&self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+    /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there,
+    /// it may grant the lock to another client. So the extension fails while there may be a rival,
+    /// although the server has applied it.
+    pub(super) async fn extend_guarded(
+        &self,
+        claim: &Claim,
+        if_free: IfFree,
+    ) -> Result<Extended, NodeFault> {
         let sent = SystemClock.now();
-        let mut is_carried = self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
-        let mut extended = self.extend_lease(claim, if is_carried { IfFree::Retake } else { if_free }).await;
+        let mut is_carried =
+            self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
+        let mut extended = self
+            .extend_lease(claim, if is_carried { IfFree::Retake } else { if_free })
+            .await;
         let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
         if is_denied && claim.trusts_pause && Box::pin(self.was_left_behind(claim, sent)).await {
             is_carried = true;
@@ -60,9 +67,17 @@ impl RedisNode {
         match extended {
             Ok(extended @ (Extended::Extended(_) | Extended::Retaken)) => {
                 self.takeovers.lock().record_arrival(claim);
-                let live = self.connection_for(&claim.name).await.map_err(NodeFault::perhaps_applied)?;
+                let live = self
+                    .connection_for(&claim.name)
+                    .await
+                    .map_err(NodeFault::perhaps_applied)?;
                 self.confirm_replicas(&claim.name).await?;
-                match live.epoch.as_ref().map(PrimaryEpoch::present).filter(|it| it.contested().is_some()) {
+                match live
+                    .epoch
+                    .as_ref()
+                    .map(PrimaryEpoch::present)
+                    .filter(|it| it.contested().is_some())
+                {
                     None => Ok(extended),
                     Some(epoch) => Err(Box::pin(self.contested(&live, claim, sent, epoch)).await),
                 }
@@ -82,8 +97,8 @@ impl RedisNode {
         }
     }
 
-    /// Releases a lease on a node that may fail over. A carried lease was held, although the server may lack
-    /// it.
+    /// Releases a lease on a node that may fail over. A carried lease was held, although the server
+    /// may lack it.
     pub(super) async fn release_guarded(
         &self,
         name: &LockName,
@@ -100,62 +115,95 @@ impl RedisNode {
     }
 
     /// Returns the fault of an extension on a primary whose `epoch` is contested.
-    async fn contested(&self, live: &Connection, claim: &Claim, sent: Instant, epoch: Epoch) -> NodeFault {
+    async fn contested(
+        &self,
+        live: &Connection,
+        claim: &Claim,
+        sent: Instant,
+        epoch: Epoch,
+    ) -> NodeFault {
         let predecessor = live.epoch.as_ref().and_then(PrimaryEpoch::predecessor);
         let status = self.check_predecessor(live, claim).await;
         if let Some(status) = &status {
-            self.takeovers.lock().record(&status.predecessor, claim, sent, Progress::Arrived);
+            self.takeovers
+                .lock()
+                .record(&status.predecessor, claim, sent, Progress::Arrived);
         }
         let rivals = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals));
         let message = format!(
             "it took over from another server, which may still grant this lock for {}",
             in_words(rivals)
         );
-        let fault = NodeFault::refused(FAILOVER, message).perhaps_applied().with_rivals_for(rivals);
+        let fault = NodeFault::refused(FAILOVER, message)
+            .perhaps_applied()
+            .with_rivals_for(rivals);
         // Half of the expiry is available; see `doctor::failover_time`.
-        let fault =
-            with_least_expiry(fault, claim, predecessor.map(|it| 2 * (it.observed().unseen + rivals)));
+        let fault = with_least_expiry(
+            fault,
+            claim,
+            predecessor.map(|it| 2 * (it.observed().unseen + rivals)),
+        );
         match status.is_some_and(|status| status.is_silent) && self.sentinel_link().is_some() {
             true => fault.followed_by(PERHAPS_PAUSED),
             false => fault,
         }
     }
 
-    /// True if the new primary has never had the lease, and its predecessor still has it. The node carries it
-    /// from now on.
+    /// True if the new primary has never had the lease, and its predecessor still has it. The node
+    /// carries it from now on.
     async fn was_left_behind(&self, claim: &Claim, sent: Instant) -> bool {
         let progress = self.takeovers.lock().progress(&claim.name, &claim.token);
-        // The query would extend the lease on the predecessor, so it is sent only if its reply can matter.
+        // The query would extend the lease on the predecessor, so it is sent only if its reply can
+        // matter.
         if !progress.was_left_behind(ProbedLease::Extended) {
             return false;
         }
-        let Ok(live) = self.connection_for(&claim.name).await else { return false };
+        let Ok(live) = self.connection_for(&claim.name).await else {
+            return false;
+        };
         let status = self.check_predecessor(&live, claim).await;
         let Some(status) = status.filter(|status| progress.was_left_behind(status.lease)) else {
             return false;
         };
-        self.takeovers.lock().record(&status.predecessor, claim, sent, Progress::Carried);
+        self.takeovers
+            .lock()
+            .record(&status.predecessor, claim, sent, Progress::Carried);
         true
     }
 
-    /// Ends the lease of `other`, a waiter that reached the new primary before the holder. Its grant does not
-    /// count, but it would keep the lease for the whole pause. Returns false if the lease stays.
+    /// Ends the lease of `other`, a waiter that reached the new primary before the holder. Its
+    /// grant does not count, but it would keep the lease for the whole pause. Returns false if the
+    /// lease stays.
     ///
     /// Other libraries ignore the pause and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
-        let Some(live) = self.sentinel_link().and_then(Link::live) else { return false };
-        let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else { return false };
-        let script = scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [epoch.key(), "", ""]]);
+        let Some(live) = self.sentinel_link().and_then(Link::live) else {
+            return false;
+        };
+        let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else {
+            return false;
+        };
+        let script =
+            scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [epoch.key(), "", ""]]);
         let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
-        matches!(live.wire.send(&script.arg(other.token()).number(pause)).await, Ok(Value::Int(1)))
+        matches!(
+            live.wire
+                .send(&script.arg(other.token()).number(pause))
+                .await,
+            Ok(Value::Int(1))
+        )
     }
 
-    /// Adds to `fault` for how long rivals may grant the lock, or else which expiry would outlast the
-    /// failover.
+    /// Adds to `fault` for how long rivals may grant the lock, or else which expiry would outlast
+    /// the failover.
     async fn failed(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, no lease counts that replicas lack.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
-        let rivals = if is_refusal && claim.trusts_pause { self.carry(claim, sent).await } else { None };
+        let rivals = if is_refusal && claim.trusts_pause {
+            self.carry(claim, sent).await
+        } else {
+            None
+        };
         match rivals {
             Some(rivals) => fault.with_rivals_for(rivals),
             None if fault.remedy().is_some() => fault,
@@ -163,20 +211,25 @@ impl RedisNode {
         }
     }
 
-    /// Carries the lease through the time in which a new primary refuses writes. Returns for how long rivals
-    /// may grant the lock, or `None` if the pause does not protect this token.
+    /// Carries the lease through the time in which a new primary refuses writes. Returns for how
+    /// long rivals may grant the lock, or `None` if the pause does not protect this token.
     ///
-    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its grants
-    /// counts for `max_expiry`. The sentinels must name it, because a primary that is cut off also refuses
-    /// writes, and its successor's pause may be over.
+    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its
+    /// grants counts for `max_expiry`. The sentinels must name it, because a primary that is cut
+    /// off also refuses writes, and its successor's pause may be over.
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
         let link = self.sentinel_link()?;
         let live = link.connection().await.ok()?;
-        let (epoch, predecessor) = live.epoch.as_ref().and_then(|it| Some((it, it.predecessor()?)))?;
+        let (epoch, predecessor) = live
+            .epoch
+            .as_ref()
+            .and_then(|it| Some((it, it.predecessor()?)))?;
         let sentinels = epoch.sentinels.as_ref()?;
         link.poll_sentinels(sentinels, &live);
-        let (probe, text) =
-            tokio::join!(LeaseProbe::send(&live, claim), live.wire.send(&epoch.read_command()));
+        let (probe, text) = tokio::join!(
+            LeaseProbe::send(&live, claim),
+            live.wire.send(&epoch.read_command())
+        );
         let probe = probe.filter(|probe| probe.succeeds(&predecessor))?;
         let is_inherited = matches!(text, Ok(Value::Text(text)) if text == predecessor.marker);
         if probe.lease == ProbedLease::Another {
@@ -187,48 +240,74 @@ impl RedisNode {
         }
         sentinels.confirm().await.ok()?;
         predecessor.observe_at(sentinels.recent_sight()?, FormerPrimary::record_pause);
-        if !predecessor.observed().is_only_rival(Duration::ZERO, claim.expiry.as_duration()) {
+        if !predecessor
+            .observed()
+            .is_only_rival(Duration::ZERO, claim.expiry.as_duration())
+        {
             return None;
         }
         let status = self.query_predecessor(predecessor, claim).await;
         let mut takeovers = self.takeovers.lock();
-        if !takeovers.progress(&claim.name, &claim.token).may_carry(probe.lease, status.lease) {
+        if !takeovers
+            .progress(&claim.name, &claim.token)
+            .may_carry(probe.lease, status.lease)
+        {
             return None;
         }
         takeovers.record(&status.predecessor, claim, sent, Progress::Carried);
         status.rivals
     }
 
-    /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or if it
-    /// cannot be the only rival.
-    async fn check_predecessor(&self, live: &Connection, claim: &Claim) -> Option<PredecessorStatus> {
-        let (epoch, predecessor) =
-            live.epoch.as_ref().and_then(|it| it.known_epoch().zip(it.predecessor()))?;
+    /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or
+    /// if it cannot be the only rival.
+    async fn check_predecessor(
+        &self,
+        live: &Connection,
+        claim: &Claim,
+    ) -> Option<PredecessorStatus> {
+        let (epoch, predecessor) = live
+            .epoch
+            .as_ref()
+            .and_then(|it| it.known_epoch().zip(it.predecessor()))?;
         epoch.contested()?;
-        if !predecessor.observed().is_only_rival(epoch.age, claim.expiry.as_duration()) {
+        if !predecessor
+            .observed()
+            .is_only_rival(epoch.age, claim.expiry.as_duration())
+        {
             return None;
         }
         let info = text_of(live.wire.send(&Command::new("INFO")).await.ok()?)?;
-        if !(LeaseProbe { info, lease: ProbedLease::Unknown }).succeeds(&predecessor) {
+        if !(LeaseProbe {
+            info,
+            lease: ProbedLease::Unknown,
+        })
+        .succeeds(&predecessor)
+        {
             return None;
         }
         Some(self.query_predecessor(predecessor, claim).await)
     }
 
-    /// Extends the lease on a former primary, and finds out whether that server still grants leases.
-    async fn query_predecessor(&self, predecessor: Arc<Predecessor>, claim: &Claim) -> PredecessorStatus {
+    /// Extends the lease on a former primary, and finds out whether that server still grants
+    /// leases.
+    async fn query_predecessor(
+        &self,
+        predecessor: Arc<Predecessor>,
+        claim: &Claim,
+    ) -> PredecessorStatus {
         predecessor.observe(FormerPrimary::record_successor);
         let (mut lease, mut is_silent) = (ProbedLease::Unknown, false);
         // If it is known to be a replica, it grants nothing, and need not be queried.
-        if let Some(address) =
-            self.address_of(&predecessor).filter(|_| predecessor.observed().demoted.is_none())
+        if let Some(address) = self
+            .address_of(&predecessor)
+            .filter(|_| predecessor.observed().demoted.is_none())
         {
             let link = self.takeovers.lock().link(&predecessor, address);
             let probing = async { LeaseProbe::send(&*link.connection().await.ok()?, claim).await };
-            // The predecessor may hang, and the extension may count without it. So it gets only half of the
-            // default request time-out.
-            let limit =
-                (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1));
+            // The predecessor may hang, and the extension may count without it. So it gets only
+            // half of the default request time-out.
+            let limit = (claim.expiry.as_duration() / 40)
+                .clamp(Duration::from_millis(25), Duration::from_secs(1));
             let probe = timeout(limit, probing).await;
             is_silent = probe.is_err();
             match probe
@@ -250,8 +329,15 @@ impl RedisNode {
                 None => link.disconnect(),
             }
         }
-        let rivals = predecessor.observed().rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
-        PredecessorStatus { predecessor, rivals, lease, is_silent }
+        let rivals = predecessor
+            .observed()
+            .rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
+        PredecessorStatus {
+            predecessor,
+            rivals,
+            lease,
+            is_silent,
+        }
     }
 
     /// Returns how to reach a former primary. `None` if its address has moved to its successor.
@@ -261,7 +347,12 @@ impl RedisNode {
             Server::Cluster(cluster) => cluster.address_of(&endpoint.host_and_port()?),
             _ => self.sentinel_address()?.clone(),
         };
-        Some(Address { target: Target::Server(endpoint), failover: Failover::Never, replicas: 0, ..address })
+        Some(Address {
+            target: Target::Server(endpoint),
+            failover: Failover::Never,
+            replicas: 0,
+            ..address
+        })
     }
 
     fn sentinel_address(&self) -> Option<&Address> {
@@ -269,23 +360,30 @@ impl RedisNode {
     }
 
     pub(super) fn sentinel_link(&self) -> Option<&Link> {
-        let Server::Link(link) = &self.server else { return None };
-        matches!(link.shared.dialler.address.target, Target::SentinelPrimary(_)).then_some(link)
+        let Server::Link(link) = &self.server else {
+            return None;
+        };
+        matches!(
+            link.shared.dialler.address.target,
+            Target::SentinelPrimary(_)
+        )
+        .then_some(link)
     }
 
-    /// Returns the connection on which the server of the lock `name` has just replied. If that is gone, a new
-    /// one is as good: a server that has taken over since has a new epoch.
+    /// Returns the connection on which the server of the lock `name` has just replied. If that is
+    /// gone, a new one is as good: a server that has taken over since has a new epoch.
     async fn connection_for(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
         match &self.server {
             Server::Link(link) => link.connection().await,
             Server::Cluster(cluster) => cluster.link_of(name).await?.connection().await,
-            Server::Client { .. } => {
-                Err(NodeFault::unreachable("the program's client has no failover guard"))
-            }
+            Server::Client { .. } => Err(NodeFault::unreachable(
+                "the program's client has no failover guard",
+            )),
         }
     }
 
-    /// Returns the shortest expiry that outlasts a crash of the primary, if the servers' settings are known.
+    /// Returns the shortest expiry that outlasts a crash of the primary, if the servers' settings
+    /// are known.
     fn least_expiry(&self) -> Option<Duration> {
         let predecessors: &Predecessors = match &self.server {
             Server::Link(link) => &link.shared.dialler.predecessors,
@@ -293,17 +391,25 @@ impl RedisNode {
             Server::Client { .. } => return None,
         };
         let primary = predecessors.any()?;
-        let (detector, silence) = match (&self.server, self.sentinel_address().map(|address| &address.target))
-        {
-            (Server::Cluster(_), _) => (Detector::Cluster, PrimaryEpoch::node_timeout(primary.cut_off)),
+        let (detector, silence) = match (
+            &self.server,
+            self.sentinel_address().map(|address| &address.target),
+        ) {
+            (Server::Cluster(_), _) => (
+                Detector::Cluster,
+                PrimaryEpoch::node_timeout(primary.cut_off),
+            ),
             (_, Some(Target::SentinelPrimary(watched))) => match primary.silence.get() {
                 Some(silence) => (Detector::Sentinels, *silence),
                 None => {
-                    // This fault must not wait for the sentinels. Their reply is kept for the next one.
+                    // This fault must not wait for the sentinels. Their reply is kept for the next
+                    // one.
                     if self.takeovers.lock().may_query_settings() {
                         let watched = watched.clone();
                         tokio::spawn(async move {
-                            down_after_of(&watched).await.map(|it| primary.silence.set(it))
+                            down_after_of(&watched)
+                                .await
+                                .map(|it| primary.silence.set(it))
                         });
                     }
                     return None;
@@ -320,7 +426,9 @@ fn with_least_expiry(fault: NodeFault, claim: &Claim, least: Option<Duration>) -
     match least.filter(|least| *least > claim.expiry.as_duration()) {
         Some(least) => {
             let seconds = least.as_millis().div_ceil(1_000);
-            fault.followed_by(&format!("; outlasting such a failover takes an expiry of at least {seconds}s"))
+            fault.followed_by(&format!(
+                "; outlasting such a failover takes an expiry of at least {seconds}s"
+            ))
         }
         None => fault,
     }
@@ -342,16 +450,20 @@ struct LeaseProbe {
 }
 
 impl LeaseProbe {
-    /// Extends the lease without checking the server's epoch. The script writes only if the token has the
-    /// lease, so a refused write also proves that it has.
+    /// Extends the lease without checking the server's epoch. The script writes only if the token
+    /// has the lease, so a refused write also proves that it has.
     async fn send(live: &Connection, claim: &Claim) -> Option<Self> {
-        let [info, reply] = live.wire.send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
+        let [info, reply] = live
+            .wire
+            .send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
         let info = text_of(info.await.ok()?)?;
         let lease = match reply.await.ok()? {
             Value::Int(1) => ProbedLease::Extended,
             Value::Array(_) => ProbedLease::Another,
             // Before Redis 7.0, the error of a command in a script is a part of the script's error.
-            Value::Error(error) if error.code() == NO_REPLICAS || error.details().contains(NO_REPLICAS) => {
+            Value::Error(error)
+                if error.code() == NO_REPLICAS || error.details().contains(NO_REPLICAS) =>
+            {
                 ProbedLease::Unchanged
             }
             _ => ProbedLease::Unknown,
@@ -363,7 +475,9 @@ impl LeaseProbe {
     fn succeeds(&self, predecessor: &Predecessor) -> bool {
         let ids = self.field("run_id").zip(self.field("master_replid2"));
         self.field("role") == Some("master")
-            && ids.is_some_and(|(run, history)| predecessor.incarnation().is_succeeded_by(&run, &history))
+            && ids.is_some_and(|(run, history)| {
+                predecessor.incarnation().is_succeeded_by(&run, &history)
+            })
     }
 
     fn field(&self, name: &str) -> Option<&str> {
@@ -372,7 +486,9 @@ impl LeaseProbe {
 }
 
 fn text_of(value: Value) -> Option<String> {
-    let Value::Text(text) = value else { return None };
+    let Value::Text(text) = value else {
+        return None;
+    };
     Some(String::from_utf8_lossy(&text).into_owned())
 }
 

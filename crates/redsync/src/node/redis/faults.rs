@@ -1,6 +1,6 @@
-//! Turns error replies and broken connections into faults, with messages for an operator. `refused` has the
-//! message and the remedy for each error code. The `is_…` functions classify errors, by their text where
-//! servers and proxies share no code.
+//! Turns error replies and broken connections into faults, with messages for an operator. `refused`
+//! has the message and the remedy for each error code. The `is_…` functions classify errors, by
+//! their text where servers and proxies share no code.
 
 use std::io;
 
@@ -9,9 +9,14 @@ use super::wire::{Broken, ErrorReply, KEYLESS, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
-/// The connection broke before the login was answered: the server has applied nothing. `first` holds the
-/// first bytes that it sent.
-pub(crate) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
+/// The connection broke before the login was answered: the server has applied nothing. `first`
+/// holds the first bytes that it sent.
+pub(crate) fn connect_fault(
+    broken: &Broken,
+    first: &[u8],
+    has_tls: bool,
+    account: &Account,
+) -> NodeFault {
     if is_closed(broken) && first.is_empty() && !has_tls {
         let hint = "the server closed the connection without an answer; it may expect TLS (rediss://), or not be a Redis";
         return NodeFault::unreachable(format!("cannot connect: {hint}"));
@@ -20,7 +25,12 @@ pub(crate) fn connect_fault(broken: &Broken, first: &[u8], has_tls: bool, accoun
 }
 
 /// A failure to open the socket, or to agree on TLS.
-pub(crate) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, account: &Account) -> NodeFault {
+pub(crate) fn socket_fault(
+    error: &io::Error,
+    first: &[u8],
+    has_tls: bool,
+    account: &Account,
+) -> NodeFault {
     if let Some(what) = not_redis(first, has_tls, account) {
         return NodeFault::unreachable(format!("cannot connect: {what}")).with_remedy(Remedy::Node);
     }
@@ -30,7 +40,10 @@ pub(crate) fn socket_fault(error: &io::Error, first: &[u8], has_tls: bool, accou
 /// True if the other side has closed the connection.
 pub(crate) fn is_closed(broken: &Broken) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    matches!(broken.cause.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+    matches!(
+        broken.cause.kind(),
+        BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+    )
 }
 
 pub(crate) fn speaks_tls_fault() -> NodeFault {
@@ -48,9 +61,10 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
         let (hint, remedy) = match failure {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
-            Failure::NoTls => {
-                ("; it does not speak TLS: write redis://, or name its port for TLS", Remedy::Node)
-            }
+            Failure::NoTls => (
+                "; it does not speak TLS: write redis://, or name its port for TLS",
+                Remedy::Node,
+            ),
         };
         return NodeFault::unreachable(format!("{what}: {cause}{hint}")).with_remedy(remedy);
     }
@@ -64,8 +78,15 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
 
 /// The connection broke before the reply arrived.
 pub(crate) fn disconnect_fault(broken @ Broken { is_sent, cause }: &Broken) -> NodeFault {
-    let message = format!("the connection broke: {}", in_plain_words(&cause.to_string()));
-    let fault = if *is_sent { NodeFault::disconnected(message) } else { NodeFault::unreachable(message) };
+    let message = format!(
+        "the connection broke: {}",
+        in_plain_words(&cause.to_string())
+    );
+    let fault = if *is_sent {
+        NodeFault::disconnected(message)
+    } else {
+        NodeFault::unreachable(message)
+    };
     let fault = fault.with_reply_too_large(broken.is_reply_too_large());
     match cause.raw_os_error() {
         Some(number) => fault.with_source(io::Error::from_raw_os_error(number)),
@@ -77,19 +98,29 @@ fn in_plain_words(text: &str) -> String {
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     match letters.next() {
-        Some(first) if !first.is_uppercase() || !letters.as_str().starts_with(char::is_uppercase) => {
+        Some(first)
+            if !first.is_uppercase() || !letters.as_str().starts_with(char::is_uppercase) =>
+        {
             first.to_lowercase().chain(letters).collect()
         }
         _ => text.to_owned(),
     }
 }
 
-/// Returns the reason if the server runs no scripts. `reply` is the one to the script that does nothing.
+/// Returns the reason if the server runs no scripts. `reply` is the one to the script that does
+/// nothing.
 ///
-/// Any other error may be about the script's key, or about the shard of that key. A lock has other keys.
+/// Any other error may be about the script's key, or about the shard of that key. A lock has other
+/// keys.
 pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> {
-    let Value::Error(error) = reply else { return None };
-    let said = error.details().split(", with args").next().unwrap_or_default();
+    let Value::Error(error) = reply else {
+        return None;
+    };
+    let said = error
+        .details()
+        .split(", with args")
+        .next()
+        .unwrap_or_default();
     says_unsupported(&format!("{} {said}", error.code())).then(|| {
         let (code, said) = (error.code(), clean(&account.redact(said), QUOTED));
         let message = format!(
@@ -100,7 +131,8 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
     })
 }
 
-/// True if an error says that the server lacks a command. Servers and proxies have no common code for that.
+/// True if an error says that the server lacks a command. Servers and proxies have no common code
+/// for that.
 fn says_unsupported(error: &str) -> bool {
     const WORDS: [&str; 8] = [
         "unknown",
@@ -116,8 +148,8 @@ fn says_unsupported(error: &str) -> bool {
     WORDS.iter().any(|word| error.contains(word))
 }
 
-/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have no code
-/// for that.
+/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have
+/// no code for that.
 pub(crate) fn is_login_refused(error: &ErrorReply) -> bool {
     let details = error.details().to_ascii_lowercase();
     ["WRONGPASS", "NOAUTH"].contains(&error.code()) || details.starts_with("invalid password")
@@ -131,22 +163,29 @@ pub(crate) fn is_transient(code: &str, detail: &str) -> bool {
 /// True if the server lacks a command, or the user may not run it.
 pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
     is_about_the_command(fault)
-        && (is_denied(fault) || fault.code() == Some(KEYLESS) || says_unsupported(&fault.to_string()))
+        && (is_denied(fault)
+            || fault.code() == Some(KEYLESS)
+            || says_unsupported(&fault.to_string()))
 }
 
 /// True if the server has refused one command, and may serve others.
 pub(crate) fn is_about_the_command(fault: &NodeFault) -> bool {
-    let is_of_login =
-        fault.code() == Some("NOAUTH") || fault.remedy() == Some(Remedy::Access) && !is_denied(fault);
-    fault.code().is_some_and(|code| !is_transient(code, &fault.to_string())) && !is_of_login
+    let is_of_login = fault.code() == Some("NOAUTH")
+        || fault.remedy() == Some(Remedy::Access) && !is_denied(fault);
+    fault
+        .code()
+        .is_some_and(|code| !is_transient(code, &fault.to_string()))
+        && !is_of_login
 }
 
-/// True if the server refuses a command because its connection has subscribed to a channel. RESP3 permits all
-/// commands there.
+/// True if the server refuses a command because its connection has subscribed to a channel. RESP3
+/// permits all commands there.
 pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
     // Errors quote keys, so one word is not enough.
     error.code() == "ERR"
-        && ["UNSUBSCRIBE", "PING", "allowed"].iter().all(|word| error.details().contains(word))
+        && ["UNSUBSCRIBE", "PING", "allowed"]
+            .iter()
+            .all(|word| error.details().contains(word))
 }
 
 /// Describes the peer by its first bytes, if it is not Redis.
@@ -169,8 +208,8 @@ fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
         }
         // The first bytes of RESP2 and RESP3 replies.
         [
-            b'+' | b'-' | b':' | b'$' | b'*' | b'_' | b'%' | b'~' | b'#' | b',' | b'(' | b'=' | b'!' | b'>'
-            | b'|',
+            b'+' | b'-' | b':' | b'$' | b'*' | b'_' | b'%' | b'~' | b'#' | b',' | b'(' | b'='
+            | b'!' | b'>' | b'|',
             ..,
         ] => {
             return None;
@@ -187,12 +226,25 @@ fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
 /// Turns an error reply into a fault that says what to do.
 pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
     // Before Redis 7.0, the error of a command in a script is a part of the script's error.
-    let code = if code == "ERR" && detail.contains(": WRONGTYPE ") { "WRONGTYPE" } else { code };
-    let code = if code == "ERR" && detail.starts_with("NOSCRIPT ") { "NOSCRIPT" } else { code };
+    let code = if code == "ERR" && detail.contains(": WRONGTYPE ") {
+        "WRONGTYPE"
+    } else {
+        code
+    };
+    let code = if code == "ERR" && detail.starts_with("NOSCRIPT ") {
+        "NOSCRIPT"
+    } else {
+        code
+    };
     // Some errors quote the whole command, and with it the token or the password.
-    let detail = detail.split_once(", with args").map_or(detail, |(said, _)| said);
+    let detail = detail
+        .split_once(", with args")
+        .map_or(detail, |(said, _)| said);
     // Only the beginning is shown, so the rest need not be searched for secrets.
-    let most = detail.char_indices().nth(1_000).map_or(detail.len(), |(at, _)| at);
+    let most = detail
+        .char_indices()
+        .nth(1_000)
+        .map_or(detail.len(), |(at, _)| at);
     let said = format!("{code} {}", account.redact(&detail[..most]));
     let said = clean(said.trim(), QUOTED);
     let user = account.acl_user();
@@ -230,8 +282,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             format!("this server is a member of a cluster, and another member keeps this name; {AS_CLUSTER}"),
             Some(Remedy::Node),
         ),
-        // These are transient if a slot is moving or the cluster elects a primary. They last if no cluster
-        // was ever set up.
+        // These are transient if a slot is moving or the cluster elects a primary. They last if no
+        // cluster was ever set up.
         "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => {
             (format!("this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"), None)
         }
@@ -266,7 +318,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         }
         _ => ("the server refused".to_owned(), None),
     };
-    let fault = NodeFault::refused(code, format!("{message} ({said})")).with_acl_command(has_acl_command);
+    let fault =
+        NodeFault::refused(code, format!("{message} ({said})")).with_acl_command(has_acl_command);
     match remedy {
         Some(remedy) => fault.with_remedy(remedy),
         None => fault,
@@ -276,8 +329,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 /// How many characters of a server's error a message quotes.
 const QUOTED: usize = 200;
 
-pub(crate) const AS_CLUSTER: &str =
-    "write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once";
+pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once";
 
 /// True if the user lacks a permission. Within scripts, some versions send no code for that.
 pub(crate) fn is_denial(code: &str, detail: &str) -> bool {
@@ -296,7 +348,10 @@ fn denied_command(detail: &str) -> Option<&str> {
 
 /// The connection broke before the first request.
 pub(crate) fn disconnect_before_use(broken: &Broken) -> NodeFault {
-    disconnect_fault(&Broken { is_sent: false, ..broken.clone() })
+    disconnect_fault(&Broken {
+        is_sent: false,
+        ..broken.clone()
+    })
 }
 
 /// True if the user may not run the command, whatever its keys are.
@@ -324,17 +379,26 @@ mod tests {
             "wrong user or password (WRONGPASS '***' is wrong)"
         );
         assert_eq!(
-            said("ERR", "unknown command `HELLO`, with args beginning with: `3`, `AUTH`, `ann`, `hunter2`"),
+            said(
+                "ERR",
+                "unknown command `HELLO`, with args beginning with: `3`, `AUTH`, `ann`, `hunter2`"
+            ),
             "Redis 6 or later is needed (ERR unknown command `HELLO`)"
         );
         let long = said("ERR", &"x".repeat(3_000_000));
         assert!(long.len() < 300, "{}", long.len());
-        assert_eq!(said("ERR", "a\u{1b}[2J\u{7}\nb"), r"the server refused (ERR a\u{1b}[2J\u{7}\nb)");
+        assert_eq!(
+            said("ERR", "a\u{1b}[2J\u{7}\nb"),
+            r"the server refused (ERR a\u{1b}[2J\u{7}\nb)"
+        );
     }
 
     #[test]
     fn a_denied_command_is_named_with_its_acl_rule() {
-        let text = said("NOPERM", "User ann has no permissions to run the 'script|load' command");
+        let text = said(
+            "NOPERM",
+            "User ann has no permissions to run the 'script|load' command",
+        );
         assert!(text.contains("ACL SETUSER ann +script|load ("), "{text}");
         let text = said("NOPERM", "no permissions to run the 'x\u{1b}y' command");
         assert!(!text.contains("ACL SETUSER"), "{text}");
@@ -343,11 +407,26 @@ mod tests {
     #[test]
     fn faults_that_pass_need_no_remedy() {
         let account = Account::default();
-        for code in
-            ["LOADING", "MASTERDOWN", "READONLY", "CLUSTERDOWN", "TRYAGAIN", "ASK", "OOM", "MISCONF", "BUSY"]
-        {
-            assert_eq!(refused(code, "for a moment", &account).remedy(), None, "{code}");
+        for code in [
+            "LOADING",
+            "MASTERDOWN",
+            "READONLY",
+            "CLUSTERDOWN",
+            "TRYAGAIN",
+            "ASK",
+            "OOM",
+            "MISCONF",
+            "BUSY",
+        ] {
+            assert_eq!(
+                refused(code, "for a moment", &account).remedy(),
+                None,
+                "{code}"
+            );
         }
-        assert_eq!(refused("ERR", "max number of clients reached", &account).remedy(), None);
+        assert_eq!(
+            refused("ERR", "max number of clients reached", &account).remedy(),
+            None
+        );
     }
 }

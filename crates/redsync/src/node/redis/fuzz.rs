@@ -1,5 +1,5 @@
-//! Random tests of everything that servers send: replies, INFO, errors, pushes. `scripts/fuzz` runs them for
-//! longer.
+//! Random tests of everything that servers send: replies, INFO, errors, pushes. `scripts/fuzz` runs
+//! them for longer.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,7 +26,9 @@ struct Scripted(Mutex<VecDeque<Result<Reply, NodeFault>>>);
 impl Client for Scripted {
     fn execute(&self, _: Command) -> Answer<'_, Reply> {
         let said = self.0.lock().pop_front();
-        Box::pin(ready(said.unwrap_or_else(|| Err(NodeFault::disconnected("it says no more")))))
+        Box::pin(ready(said.unwrap_or_else(|| {
+            Err(NodeFault::disconnected("it says no more"))
+        })))
     }
 
     fn subscribe<'a>(&'a self, _: &'a str, _: Messages) -> Answer<'a, bool> {
@@ -60,8 +62,14 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
     let node = || RedisNode::with_client(Scripted(Mutex::new(replies.clone())));
     let name = LockName::new("orders").unwrap();
     let token = Token::from_text("5f1c@web-2:311").unwrap();
-    let plain = Claim::new(name.clone(), token.clone(), Expiry::new(Duration::from_secs(8)).unwrap());
-    let fenced = plain.clone().fenced(Proposal::new(Fence::MIN, Proposal::DEFAULT_RETENTION));
+    let plain = Claim::new(
+        name.clone(),
+        token.clone(),
+        Expiry::new(Duration::from_secs(8)).unwrap(),
+    );
+    let fenced = plain
+        .clone()
+        .fenced(Proposal::new(Fence::MIN, Proposal::DEFAULT_RETENTION));
     let client = ClientId::random();
     for claim in [&plain, &fenced] {
         now(node().acquire(claim));
@@ -75,8 +83,11 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
     }
     now(node().release(&name, &token, Succession::HandOver));
     if let Some(look) = now(node().inspect(&name)) {
-        let shown =
-            look.holder.iter().map(ToString::to_string).chain(look.queue.iter().map(ToString::to_string));
+        let shown = look
+            .holder
+            .iter()
+            .map(ToString::to_string)
+            .chain(look.queue.iter().map(ToString::to_string));
         for shown in shown {
             assert!(!shown.chars().any(char::is_control), "{shown:?}");
         }
@@ -86,9 +97,13 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
     now(node().health_warnings());
     let (node, expiry) = (node(), plain.expiry);
     if let Some(examination) = now(Box::pin(node.examine(expiry, None, true))) {
-        let shown =
-            examination.findings.iter().flat_map(|finding| [Some(&finding.message), finding.fix.as_ref()]);
-        let shown = shown.chain([examination.server.as_ref(), examination.run_id.as_ref()]).flatten();
+        let shown = examination
+            .findings
+            .iter()
+            .flat_map(|finding| [Some(&finding.message), finding.fix.as_ref()]);
+        let shown = shown
+            .chain([examination.server.as_ref(), examination.run_id.as_ref()])
+            .flatten();
         for shown in shown {
             assert!(!shown.chars().any(char::is_control), "{shown:?}");
         }
@@ -100,7 +115,9 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
 fn replies() {
     fuzz("replies", include_str!("../../fuzz/replies.txt"), |input| {
         let replies = replies_in(input).into_iter().take(9);
-        let replies: VecDeque<_> = replies.map(|value| Reply::read(value, &Account::default())).collect();
+        let replies: VecDeque<_> = replies
+            .map(|value| Reply::read(value, &Account::default()))
+            .collect();
         if !replies.is_empty() {
             send_every_request(&replies);
         }
@@ -113,33 +130,39 @@ fn replies() {
     });
 }
 
-/// Takes the input as what a server sends on a connection, in pieces. Each request gets one reply or an
-/// error.
+/// Takes the input as what a server sends on a connection, in pieces. Each request gets one reply
+/// or an error.
 #[test]
 fn connection() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    fuzz("connection", include_str!("../../fuzz/connection.txt"), |input| {
-        runtime.block_on(async {
-            let (client, mut server) = tokio::io::duplex(1 << 16);
-            let (wire, driver) = Wire::new(Box::new(client), Box::new(|_| ()));
-            let send = |verb| wire.send(&Command::new(verb).arg("a"));
-            let replies = ["GET", "SUBSCRIBE", "GET"].map(send);
-            drop(send("GET"));
-            let serving = async {
-                let size = usize::from(input.first().copied().unwrap_or(1) % 16) + 1;
-                for piece in input.chunks(size) {
-                    // An error means that the client has refused what came before.
-                    let _ = server.write_all(piece).await;
-                    tokio::task::yield_now().await;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    fuzz(
+        "connection",
+        include_str!("../../fuzz/connection.txt"),
+        |input| {
+            runtime.block_on(async {
+                let (client, mut server) = tokio::io::duplex(1 << 16);
+                let (wire, driver) = Wire::new(Box::new(client), Box::new(|_| ()));
+                let send = |verb| wire.send(&Command::new(verb).arg("a"));
+                let replies = ["GET", "SUBSCRIBE", "GET"].map(send);
+                drop(send("GET"));
+                let serving = async {
+                    let size = usize::from(input.first().copied().unwrap_or(1) % 16) + 1;
+                    for piece in input.chunks(size) {
+                        // An error means that the client has refused what came before.
+                        let _ = server.write_all(piece).await;
+                        tokio::task::yield_now().await;
+                    }
+                    drop(server);
+                };
+                tokio::join!(driver, serving);
+                for reply in replies {
+                    let _ = format!("{:?}", reply.await);
                 }
-                drop(server);
-            };
-            tokio::join!(driver, serving);
-            for reply in replies {
-                let _ = format!("{:?}", reply.await);
-            }
-        });
-    });
+            });
+        },
+    );
 }
 
 /// Builds the value that `bytes` describe.
@@ -173,10 +196,13 @@ fn value(bytes: &mut &[u8], depth: u32) -> Value {
 fn facts() {
     fuzz("facts", include_str!("../../fuzz/facts.txt"), |input| {
         let text = String::from_utf8_lossy(input);
-        let answers = text.splitn(3, "\n\n").map(|text| Ok(Reply::Text(text.as_bytes().to_vec())));
+        let answers = text
+            .splitn(3, "\n\n")
+            .map(|text| Ok(Reply::Text(text.as_bytes().to_vec())));
         let replies: VecDeque<_> = answers.collect();
-        let node =
-            RedisNode::with_client(Scripted(Mutex::new(replies.iter().chain(&replies).cloned().collect())));
+        let node = RedisNode::with_client(Scripted(Mutex::new(
+            replies.iter().chain(&replies).cloned().collect(),
+        )));
         now(node.uptime(&LockName::new("name").unwrap()));
         now(node.health_warnings());
         now(RedisNode::with_client(Scripted(Mutex::new(replies))).identity());
@@ -190,7 +216,10 @@ fn faults() {
         let text = String::from_utf8_lossy(input).into_owned();
         let line = format!("-{}\r\n", text.replace(['\r', '\n'], " "));
         let cause = Arc::new(std::io::Error::other(text));
-        let broken = Broken { is_sent: true, cause };
+        let broken = Broken {
+            is_sent: true,
+            cause,
+        };
         let (account, first) = (Account::default(), input.get(..64).unwrap_or(input));
         for fault in [
             faults::connect_fault(&broken, &[], false, &account),
@@ -199,12 +228,16 @@ fn faults() {
         ] {
             let _ = format!("{fault} {fault:?}");
         }
-        // Some servers quote the command. The token in it must stay secret, because it controls the lock.
+        // Some servers quote the command. The token in it must stay secret, because it controls the
+        // lock.
         let said = line.trim_start_matches('-').trim_end();
         let quoting = format!("-ERR unknown {said}, with args beginning with: 'hunter2'\r\n");
         let said = replies_in(quoting.as_bytes()).pop();
         let fault = said.and_then(|said| Reply::read(said, &account).err());
-        assert!(fault.is_none_or(|fault| !fault.to_string().contains("hunter2")), "{quoting}");
+        assert!(
+            fault.is_none_or(|fault| !fault.to_string().contains("hunter2")),
+            "{quoting}"
+        );
     });
 }
 
@@ -226,7 +259,11 @@ impl Listener for LastGrant {
 
 #[test]
 fn pushes() {
-    let (pushes, client, last) = (Pushes::default(), ClientId::random(), Arc::new(LastGrant::default()));
+    let (pushes, client, last) = (
+        Pushes::default(),
+        ClientId::random(),
+        Arc::new(LastGrant::default()),
+    );
     let listener: Arc<dyn Listener> = last.clone();
     pushes.listen(&client, Arc::downgrade(&listener));
     let channel = keys::channel(&client);
@@ -236,7 +273,13 @@ fn pushes() {
             last.0.lock().take()
         };
         if let Some(grant) = grant_in(input) {
-            let Grant { name, token, round, fence, .. } = &grant;
+            let Grant {
+                name,
+                token,
+                round,
+                fence,
+                ..
+            } = &grant;
             let (round, fence) = (round.as_u32(), fence.map_or(0, Fence::as_u64));
             let length = token.as_str().len();
             let again = grant_in(format!("{round}:{fence}:{length}:{token}{name}").as_bytes());

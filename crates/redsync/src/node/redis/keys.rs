@@ -1,7 +1,7 @@
 //! The keys of a lock on a server. All of them are in one slot of a cluster.
 //!
-//! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]). So no
-//! lock's name is the key of another lock's queue or counter.
+//! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]).
+//! So no lock's name is the key of another lock's queue or counter.
 
 use super::servers::slots::{hashed, tag_of};
 use crate::node::ClientId;
@@ -14,18 +14,24 @@ pub(crate) struct Keys<'a> {
     is_tagged: bool,
 }
 
-/// A key in three parts. They are joined directly in the command's buffer, which saves each request an
-/// allocation.
+/// A key in three parts. They are joined directly in the command's buffer, which saves each request
+/// an allocation.
 pub(crate) type Key<'a> = [&'a str; 3];
 
 impl<'a> Keys<'a> {
     pub(crate) fn of(name: &'a LockName) -> Self {
-        Self { name: name.as_str(), is_tagged: name.has_hash_tag() }
+        Self {
+            name: name.as_str(),
+            is_tagged: name.has_hash_tag(),
+        }
     }
 
     /// The keys of the lock whose lease has this key.
     pub(crate) fn of_lease(name: &'a str) -> Self {
-        Self { name, is_tagged: hashed(name.as_bytes()).len() < name.len() }
+        Self {
+            name,
+            is_tagged: hashed(name.as_bytes()).len() < name.len(),
+        }
     }
 
     /// The lease. Its key is the lock's name.
@@ -58,8 +64,8 @@ impl<'a> Keys<'a> {
         self.beside("}:redsync:none", ":redsync:tagged:none")
     }
 
-    /// A name with a hash tag keeps it. Any other name becomes a hash tag. The two kinds have different
-    /// endings; otherwise the locks `{a}` and `a` would share a queue.
+    /// A name with a hash tag keeps it. Any other name becomes a hash tag. The two kinds have
+    /// different endings; otherwise the locks `{a}` and `a` would share a queue.
     ///
     /// A name with a `}` but no hash tag, such as `a}b`, cannot become one; see [`is_split`].
     const fn beside(self, after_name: &'static str, after_tagged: &'static str) -> Key<'a> {
@@ -75,14 +81,20 @@ pub fn fence_key(name: &LockName) -> String {
     Keys::of(name).fence().concat()
 }
 
-/// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does, so that the
-/// user's key patterns fit.
+/// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does,
+/// so that the user's key patterns fit.
 pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
-    let (prefix, own) = (name.as_str().split(['{', '}']).next().unwrap_or_default(), rand::random::<u64>());
-    (0..count).map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}")).collect()
+    let (prefix, own) = (
+        name.as_str().split(['{', '}']).next().unwrap_or_default(),
+        rand::random::<u64>(),
+    );
+    (0..count)
+        .map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}"))
+        .collect()
 }
 
-/// The marker key, which stores the epoch of a primary that may fail over. No lock can have this name.
+/// The marker key, which stores the epoch of a primary that may fail over. No lock can have this
+/// name.
 pub(crate) const MARKER: &str = "{}:redsync:marker";
 
 /// The same for a server of a cluster, in one of its slots.
@@ -100,7 +112,8 @@ pub(crate) fn channel_of_node(client: &ClientId, node: u64) -> String {
     format!("{CHANNELS}{client}{NODE}{node:x}")
 }
 
-/// The same for a cluster, where a script's messages stay in the lock's slot: one channel for each slot.
+/// The same for a cluster, where a script's messages stay in the lock's slot: one channel for each
+/// slot.
 pub(crate) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
     format!("{{{}}}:redsync:{CHANNELS}{client}", tag_of(slot))
 }
@@ -131,27 +144,51 @@ mod tests {
 
     #[test]
     fn all_keys_of_a_lock_are_in_one_slot() {
-        let slots = ["{orders}:redsync:slot:3", "a{b}c:redsync:tagged:slot:3", "{a{b}:redsync:slots"];
-        for name in ["orders", "{orders}", "a{b}c", "{", "a{b", "{x}{y}", "{a}{}"].into_iter().chain(slots) {
+        let slots = [
+            "{orders}:redsync:slot:3",
+            "a{b}c:redsync:tagged:slot:3",
+            "{a{b}:redsync:slots",
+        ];
+        for name in ["orders", "{orders}", "a{b}c", "{", "a{b", "{x}{y}", "{a}{}"]
+            .into_iter()
+            .chain(slots)
+        {
             let named = LockName::new(name).unwrap();
             let keys = Keys::of(&named);
             assert_eq!(keys.lease().concat(), name);
             for key in [keys.queue(), keys.fence(), keys.readers(), keys.none()] {
-                assert_eq!(hashed(key.concat().as_bytes()), hashed(name.as_bytes()), "{name}");
+                assert_eq!(
+                    hashed(key.concat().as_bytes()),
+                    hashed(name.as_bytes()),
+                    "{name}"
+                );
             }
             let slot = slot_of(name.as_bytes());
-            assert_eq!(slot_of(channel_in_slot(&ClientId::random(), slot).as_bytes()), slot, "{name}");
+            assert_eq!(
+                slot_of(channel_in_slot(&ClientId::random(), slot).as_bytes()),
+                slot,
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn names_that_cannot_become_hash_tags_are_recognised() {
-        for (name, split) in [("a}b", true), ("job:{}", true), ("a", false), ("{a}}", false), ("a{b", false)]
-        {
+        for (name, split) in [
+            ("a}b", true),
+            ("job:{}", true),
+            ("a", false),
+            ("{a}}", false),
+            ("a{b", false),
+        ] {
             let name = LockName::new(name).unwrap();
             assert_eq!(is_split(&name), split, "{name:?}");
             let queue = queue(name.as_str());
-            assert_eq!(hashed(queue.as_bytes()) != hashed(name.as_str().as_bytes()), split, "{name:?}");
+            assert_eq!(
+                hashed(queue.as_bytes()) != hashed(name.as_str().as_bytes()),
+                split,
+                "{name:?}"
+            );
         }
     }
 
@@ -187,7 +224,12 @@ mod tests {
     fn beside(name: &LockName) -> [String; 4] {
         let keys = Keys::of(name);
         let channel = channel_in_slot(&ClientId::random(), slot_of(name.as_str().as_bytes()));
-        [keys.queue().concat(), keys.fence().concat(), keys.readers().concat(), channel]
+        [
+            keys.queue().concat(),
+            keys.fence().concat(),
+            keys.readers().concat(),
+            channel,
+        ]
     }
 
     proptest! {
@@ -207,17 +249,35 @@ mod tests {
 
     #[test]
     fn keys_contain_the_name_of_their_lock() {
-        let (plain, tagged) = (LockName::new("orders:42").unwrap(), LockName::new("{orders}:42").unwrap());
-        assert_eq!(Keys::of(&plain).queue().concat(), "{orders:42}:redsync:line");
-        assert_eq!(Keys::of(&plain).fence().concat(), "{orders:42}:redsync:fence");
-        assert_eq!(Keys::of(&plain).readers().concat(), "{orders:42}:redsync:readers");
-        assert_eq!(Keys::of(&tagged).queue().concat(), "{orders}:42:redsync:tagged:line");
+        let (plain, tagged) = (
+            LockName::new("orders:42").unwrap(),
+            LockName::new("{orders}:42").unwrap(),
+        );
+        assert_eq!(
+            Keys::of(&plain).queue().concat(),
+            "{orders:42}:redsync:line"
+        );
+        assert_eq!(
+            Keys::of(&plain).fence().concat(),
+            "{orders:42}:redsync:fence"
+        );
+        assert_eq!(
+            Keys::of(&plain).readers().concat(),
+            "{orders:42}:redsync:readers"
+        );
+        assert_eq!(
+            Keys::of(&tagged).queue().concat(),
+            "{orders}:42:redsync:tagged:line"
+        );
     }
 
     #[test]
     fn a_channel_names_its_client() {
         let client = ClientId::random();
         assert_eq!(client_of(&channel(&client)), Some(client.as_str()));
-        assert_eq!(client_of(&channel_in_slot(&client, 7)), Some(client.as_str()));
+        assert_eq!(
+            client_of(&channel_in_slot(&client, 7)),
+            Some(client.as_str())
+        );
     }
 }

@@ -10,15 +10,16 @@ use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
 
 impl RedisNode {
-    /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than about a
-    /// millisecond.
+    /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than
+    /// about a millisecond.
     pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
         let (next, names) = self.scan(search, from).await?;
         let mut page = Page::new(Vec::new(), next);
-        // A server may return more keys than requested. In a cluster or behind a proxy, a script reaches only
-        // one shard.
-        let has_all_keys =
-            names.first().is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
+        // A server may return more keys than requested. In a cluster or behind a proxy, a script
+        // reaches only one shard.
+        let has_all_keys = names
+            .first()
+            .is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
         let at_once = if has_all_keys { KEYS_PER_CALL } else { 1 };
         for names in names.chunks(at_once) {
             let keys: Vec<Key<'_>> = names
@@ -27,32 +28,51 @@ impl RedisNode {
                 .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
                 .collect();
             let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
-                command.number(Token::MAX_BYTES as u64).number(search.others.into())
+                command
+                    .number(Token::MAX_BYTES as u64)
+                    .number(search.others.into())
             });
             let reply = reply.await?;
-            let found = listed(&reply, names).ok_or_else(|| unexpected("the list script", &reply))?;
+            let found =
+                listed(&reply, names).ok_or_else(|| unexpected("the list script", &reply))?;
             page.locks.extend(found);
         }
         Ok(page)
     }
 
-    /// Takes one step of a `SCAN`. In a cluster, the servers come one after the other: `from` is a server's
-    /// number, a blank and its cursor.
-    async fn scan(&self, search: &Search, from: &str) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
+    /// Takes one step of a `SCAN`. In a cluster, the servers come one after the other: `from` is a
+    /// server's number, a blank and its cursor.
+    async fn scan(
+        &self,
+        search: &Search,
+        from: &str,
+    ) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
         let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
         let cursor = if cursor.is_empty() { BEGINNING } else { cursor };
-        let scan = Command::new("SCAN").arg(cursor).arg("MATCH").arg(search.pattern.as_str());
+        let scan = Command::new("SCAN")
+            .arg(cursor)
+            .arg("MATCH")
+            .arg(search.pattern.as_str());
         let scan = scan.arg("COUNT").number(COUNT);
         // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
         let is_genuine = matches!(&self.server, Server::Link(link) if link.capabilities(|capabilities| capabilities.is_genuine) == Some(true));
-        let scan = if is_genuine { scan.arg("TYPE").arg("string") } else { scan };
+        let scan = if is_genuine {
+            scan.arg("TYPE").arg("string")
+        } else {
+            scan
+        };
         let scanned = |reply: &Reply| scanned(reply).ok_or_else(|| unexpected("SCAN", reply));
         let Server::Cluster(cluster) = &self.server else {
             let (next, names) = scanned(&self.execute(scan).await.map_err(name_scan)?)?;
             return Ok(((next != BEGINNING).then_some(next), names));
         };
-        let (number, links) = (number.parse::<usize>().unwrap_or_default(), cluster.links().await?);
-        let Some(link) = links.get(number) else { return Ok((None, Vec::new())) };
+        let (number, links) = (
+            number.parse::<usize>().unwrap_or_default(),
+            cluster.links().await?,
+        );
+        let Some(link) = links.get(number) else {
+            return Ok((None, Vec::new()));
+        };
         let (next, names) = scanned(&link.1.execute(scan).await.map_err(name_scan)?)?;
         let next = match next == BEGINNING {
             true => (number + 1 < links.len()).then(|| format!("{} {BEGINNING}", number + 1)),
@@ -75,20 +95,35 @@ fn name_scan(fault: NodeFault) -> NodeFault {
 
 /// Reads `{cursor, {key, …}}`. Leaves out keys that cannot be a lock's name.
 fn scanned(reply: &Reply) -> Option<(String, Vec<LockName>)> {
-    let Reply::Array(parts) = reply else { return None };
-    let [Reply::Text(cursor), Reply::Array(keys)] = parts.as_slice() else { return None };
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
+    let [Reply::Text(cursor), Reply::Array(keys)] = parts.as_slice() else {
+        return None;
+    };
     let name = |key: &Reply| match key {
         Reply::Text(key) => LockName::new(std::str::from_utf8(key).ok()?).ok(),
         _ => None,
     };
-    Some((String::from_utf8(cursor.clone()).ok()?, keys.iter().filter_map(name).collect()))
+    Some((
+        String::from_utf8(cursor.clone()).ok()?,
+        keys.iter().filter_map(name).collect(),
+    ))
 }
 
 /// Reads `{number, holder, milliseconds left, number of waiters, counter, …}`.
 fn listed(reply: &Reply, names: &[LockName]) -> Option<Vec<Listed>> {
-    let Reply::Array(parts) = reply else { return None };
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
     let listed = |parts: &[Reply]| match parts {
-        [Reply::Int(number), holder @ Reply::Text(_), left, Reply::Int(waiting), Reply::Int(counter)] => {
+        [
+            Reply::Int(number),
+            holder @ Reply::Text(_),
+            left,
+            Reply::Int(waiting),
+            Reply::Int(counter),
+        ] => {
             let name = names.get(usize::try_from(*number).ok()?.checked_sub(1)?)?;
             let holder = holder_with_time(&[holder.clone(), left.clone()]).ok()?;
             let lock = Listed::new(name.clone(), holder, u64::try_from(*waiting).ok()?);
@@ -114,10 +149,19 @@ mod tests {
 
     #[test]
     fn keys_that_cannot_be_lock_names_are_left_out() {
-        let keys =
-            [b"a".as_slice(), b"{a}:redsync:fence", b"{a}b:redsync:tagged:line", b"\xff", b"", &[b'n'; 1025]];
+        let keys = [
+            b"a".as_slice(),
+            b"{a}:redsync:fence",
+            b"{a}b:redsync:tagged:line",
+            b"\xff",
+            b"",
+            &[b'n'; 1025],
+        ];
         let keys = keys.iter().map(|key| Reply::Text(key.to_vec())).collect();
-        let reply = Reply::Array(vec![Reply::Text(b"18446744073709551615".to_vec()), Reply::Array(keys)]);
+        let reply = Reply::Array(vec![
+            Reply::Text(b"18446744073709551615".to_vec()),
+            Reply::Array(keys),
+        ]);
         let (cursor, names) = scanned(&reply).unwrap();
         assert_eq!(cursor, "18446744073709551615");
         assert_eq!(names, [LockName::new("a").unwrap()]);

@@ -1,11 +1,12 @@
-//! A node on a Redis or Valkey server. This file implements [`Node`], and routes each request to one server,
-//! a cluster, or the program's own client.
+//! A node on a Redis or Valkey server. This file implements [`Node`], and routes each request to
+//! one server, a cluster, or the program's own client.
 //!
-//! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and `compare_delete` are
-//!   fast paths.
+//! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and
+//!   `compare_delete` are fast paths.
 //! * `scripts`: the Lua that they run. `replies`, `pushes` and `faults` read what comes back.
 //! * `wire`: RESP and multiplexing. `connect`: login, TLS and reconnects.
-//! * `servers`: restarts, Sentinel, Cluster and replicas. `failover` keeps leases through a takeover.
+//! * `servers`: restarts, Sentinel, Cluster and replicas. `failover` keeps leases through a
+//!   takeover.
 
 mod acl;
 mod acquire;
@@ -65,7 +66,8 @@ use crate::sync::Mutex;
 /// A node on a Redis or Valkey server, version 6.0 or later.
 ///
 /// The lease is the plain key `name` with the token for its value and a `PX` expiry. Go's redsync,
-/// redlock-rb, node-redlock and redis-py's `Lock` use the same key, so all of them exclude one another.
+/// redlock-rb, node-redlock and redis-py's `Lock` use the same key, so all of them exclude one
+/// another.
 ///
 /// [`RedisNode::open`] makes its own connection. [`RedisNode::with_client`] uses a client of yours.
 pub struct RedisNode {
@@ -94,30 +96,31 @@ enum Server {
         history: ServerHistory,
         /// The client's subscriptions.
         channels: Channels,
-        /// SAFETY RULE (protocol §7): this random number is part of the names of this node's channels. So a
-        /// grant counts for the node that pushed it, even if the program passes the messages of all its
-        /// connections to one receiver.
+        /// SAFETY RULE (protocol §7): this random number is part of the names of this node's
+        /// channels. So a grant counts for the node that pushed it, even if the program passes the
+        /// messages of all its connections to one receiver.
         number: u64,
     },
 }
 
 impl RedisNode {
-    /// The node that `url` names. It connects at the first request, and again after the connection broke.
+    /// The node that `url` names. It connects at the first request, and again after the connection
+    /// broke.
     ///
     /// * `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or the same with `valkey://`
     /// * `rediss://…` or `valkeys://…`: with TLS. Needs the feature `tls`.
     /// * `redis+unix://[USER:PASSWORD@]/PATH[?db=NUMBER]`
-    /// * `redis+cluster://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…`: a cluster, of which the client asks
-    ///   these members first.
-    /// * `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…/NAME[/DATABASE]`: the primary that these
-    ///   sentinels watch under NAME. The client asks them before each connection, and every second while it
-    ///   works. `rediss+sentinel://` uses TLS for sentinels and servers. `USER:PASSWORD` is the login to the
-    ///   servers.
+    /// * `redis+cluster://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…`: a cluster, of which the
+    ///   client asks these members first.
+    /// * `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT],…/NAME[/DATABASE]`: the primary
+    ///   that these sentinels watch under NAME. The client asks them before each connection, and
+    ///   every second while it works. `rediss+sentinel://` uses TLS for sentinels and servers.
+    ///   `USER:PASSWORD` is the login to the servers.
     ///
-    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is 6379, the
-    /// default database 0. Write `:PASSWORD@` for the default user, and `USER:@` for a user without a
-    /// password. A word alone before the `@` is a password. If the server refuses one of these last two forms
-    /// and needs no login, the node goes on without one.
+    /// Users and passwords are percent-encoded, and so is the path of a socket. The default port is
+    /// 6379, the default database 0. Write `:PASSWORD@` for the default user, and `USER:@` for a
+    /// user without a password. A word alone before the `@` is a password. If the server refuses
+    /// one of these last two forms and needs no login, the node goes on without one.
     ///
     /// All schemes have the same parameters:
     ///
@@ -135,22 +138,23 @@ impl RedisNode {
     /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`. |
     ///
     /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and
-    /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string, as Azure
-    /// and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`. `docs/urls.md` in the
-    /// repository lists all forms.
+    /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string,
+    /// as Azure and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`.
+    /// `docs/urls.md` in the repository lists all forms.
     ///
-    /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel announces an
-    /// IP address, the certificate may name a host of the URL instead. The node reads the certificate files
-    /// for each connection, and keeps their last good content while they are unusable.
+    /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel
+    /// announces an IP address, the certificate may name a host of the URL instead. The node reads
+    /// the certificate files for each connection, and keeps their last good content while they are
+    /// unusable.
     ///
-    /// If the URL names a user, the node checks that user's permissions before its first grant. Otherwise it
-    /// might grant a lease that it may not release. The check costs one round trip for each prefix of lock
-    /// names, up to the last colon.
+    /// If the URL names a user, the node checks that user's permissions before its first grant.
+    /// Otherwise it might grant a lease that it may not release. The check costs one round trip for
+    /// each prefix of lock names, up to the last colon.
     ///
     /// # Errors
     ///
-    /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file is
-    /// unusable now.
+    /// [`InvalidUrl`] if the URL is not understood or contradicts itself, or if a certificate file
+    /// is unusable now.
     pub fn open(url: &str) -> Result<Self, InvalidUrl> {
         Self::open_with(url, None)
     }
@@ -159,14 +163,20 @@ impl RedisNode {
     #[doc(hidden)]
     #[must_use]
     pub fn password_files(url: &str) -> Vec<std::path::PathBuf> {
-        crate::node::url::read(url).map(|url| address::password_files(&url)).unwrap_or_default()
+        crate::node::url::read(url)
+            .map(|url| address::password_files(&url))
+            .unwrap_or_default()
     }
 
     /// As [`open`](Self::open). `credentials` gives user and password in place of the URL.
-    pub(crate) fn open_with(url: &str, credentials: Option<&CredentialsFn>) -> Result<Self, InvalidUrl> {
+    pub(crate) fn open_with(
+        url: &str,
+        credentials: Option<&CredentialsFn>,
+    ) -> Result<Self, InvalidUrl> {
         let url = &*crate::node::url::read(url)?;
         let pushes = Arc::<Pushes>::default();
-        let function = |label: &String| credentials.map(|function| (function.clone(), label.clone()));
+        let function =
+            |label: &String| credentials.map(|function| (function.clone(), label.clone()));
         let server = match address::cluster(url)? {
             Some(mut members) => {
                 members.login.function = function(&members.label);
@@ -205,12 +215,14 @@ impl RedisNode {
         }
     }
 
-    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without an open
-    /// connection of the node's own, the client relies on nothing.
+    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without
+    /// an open connection of the node's own, the client relies on nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         let found = match &self.server {
             Server::Link(link) => link.capabilities(&read),
-            Server::Cluster(cluster) => cluster.known_link_of(name).and_then(|link| link.capabilities(&read)),
+            Server::Cluster(cluster) => cluster
+                .known_link_of(name)
+                .and_then(|link| link.capabilities(&read)),
             Server::Client { .. } => None,
         };
         found.unwrap_or_else(|| read(&Capabilities::default()))
@@ -230,7 +242,9 @@ impl RedisNode {
         let (client, history) = match &self.server {
             Server::Link(link) => return link.server_info().await,
             Server::Cluster(cluster) => return cluster.link(None).await?.1.server_info().await,
-            Server::Client { client, history, .. } => (client, history),
+            Server::Client {
+                client, history, ..
+            } => (client, history),
         };
         let mut answers = [const { String::new() }; 3];
         for (answer, command) in answers.iter_mut().zip(ServerInfo::commands()) {
@@ -264,22 +278,26 @@ impl RedisNode {
         match &self.server {
             Server::Link(link) => link.confirm_replicas().await,
             Server::Cluster(cluster) => {
-                let link = cluster.link_of(name).await.map_err(NodeFault::perhaps_applied)?;
+                let link = cluster
+                    .link_of(name)
+                    .await
+                    .map_err(NodeFault::perhaps_applied)?;
                 link.confirm_replicas().await
             }
             Server::Client { .. } => Ok(()),
         }
     }
 
-    /// Refuses a name whose keys lie in different slots of a cluster. The cluster would grant the lock, but
-    /// refuse to release it.
+    /// Refuses a name whose keys lie in different slots of a cluster. The cluster would grant the
+    /// lock, but refuse to release it.
     async fn refuse_where_split(&self, name: &LockName) -> Result<(), NodeFault> {
         let is_cluster = match &self.server {
             Server::Link(link) => link.connection().await?.capabilities.is_cluster,
             Server::Cluster(_) => true,
-            Server::Client { .. } => {
-                self.server_info().await?.is_some_and(|server_info| server_info.is_cluster)
-            }
+            Server::Client { .. } => self
+                .server_info()
+                .await?
+                .is_some_and(|server_info| server_info.is_cluster),
         };
         match is_cluster {
             true => Err(NodeFault::refused(
@@ -303,15 +321,22 @@ impl RedisNode {
             }
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
-                let found = lookups.timeout(CONNECT_TIMEOUT, lookups.scope(cluster.link(slot))).await;
-                let (address, link) = found.ok_or_else(|| NodeFault::unreachable("no member answers"))??;
-                cluster.unless_replaced(slot, &address, link.connect()).await?;
+                let found = lookups
+                    .timeout(CONNECT_TIMEOUT, lookups.scope(cluster.link(slot)))
+                    .await;
+                let (address, link) =
+                    found.ok_or_else(|| NodeFault::unreachable("no member answers"))??;
+                cluster
+                    .unless_replaced(slot, &address, link.connect())
+                    .await?;
             }
             Server::Client { .. } => {}
         }
         if let Some(name) = name.filter(|name| self.needs_permission_check(name)) {
             // If this fails, the request checks again and reports it.
-            lookups.timeout(CONNECT_TIMEOUT, self.check_permissions(name)).await;
+            lookups
+                .timeout(CONNECT_TIMEOUT, self.check_permissions(name))
+                .await;
         }
         Ok(())
     }
@@ -324,16 +349,18 @@ impl Node for RedisNode {
                 return cluster.identity().await;
             }
             if let Server::Link(link) = &self.server {
-                // Connects first, so that a refused login is an error, and is not taken for a refusal of
-                // INFO.
+                // Connects first, so that a refused login is an error, and is not taken for a
+                // refusal of INFO.
                 link.connection().await?;
             }
             let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;
-            Ok(match info::field(&server, "run_id").filter(|id| !id.is_empty()) {
-                Some(id) => format!("redis {id}"),
-                // Such a server is only noticed as a duplicate under the same address.
-                None => format!("redis at {self}"),
-            })
+            Ok(
+                match info::field(&server, "run_id").filter(|id| !id.is_empty()) {
+                    Some(id) => format!("redis {id}"),
+                    // Such a server is only noticed as a duplicate under the same address.
+                    None => format!("redis at {self}"),
+                },
+            )
         })
     }
 
@@ -343,7 +370,9 @@ impl Node for RedisNode {
             Server::Link(link) => is_open(link) && !link.must_wait_for_sentinels(),
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
-                cluster.known_link(slot).is_some_and(|(_, link)| is_open(&link))
+                cluster
+                    .known_link(slot)
+                    .is_some_and(|(_, link)| is_open(&link))
             }
             Server::Client { .. } => true,
         };
@@ -351,7 +380,8 @@ impl Node for RedisNode {
     }
 
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
-        // This is called for each grant, so the usual case needs no round trip and only a small allocation.
+        // This is called for each grant, so the usual case needs no round trip and only a small
+        // allocation.
         if let Some(known) = self.known_uptime(name) {
             return Box::pin(ready(Ok(known)));
         }
@@ -362,7 +392,9 @@ impl Node for RedisNode {
                 Server::Client { .. } => Ok(self
                     .server_info()
                     .await?
-                    .map_or(Uptime::Unknown, |server_info| server_info.uptime(Instant::now()))),
+                    .map_or(Uptime::Unknown, |server_info| {
+                        server_info.uptime(Instant::now())
+                    })),
             }
         })
     }
@@ -376,7 +408,9 @@ impl Node for RedisNode {
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        let Server::Link(link) = &self.server else { return None };
+        let Server::Link(link) = &self.server else {
+            return None;
+        };
         link.known_info()?.run(Instant::now())
     }
 
@@ -384,14 +418,20 @@ impl Node for RedisNode {
         Box::pin(async move {
             let Server::Cluster(cluster) = &self.server else {
                 let known = self.server_info().await?;
-                return Ok(known.map(|server_info| server_info.health_warnings.clone()).unwrap_or_default());
+                return Ok(known
+                    .map(|server_info| server_info.health_warnings.clone())
+                    .unwrap_or_default());
             };
             let mut warnings = Vec::new();
             for (address, link) in cluster.links().await? {
-                // An unreachable primary is a fault of the requests that need it, not a health warning.
+                // An unreachable primary is a fault of the requests that need it, not a health
+                // warning.
                 if let Ok(Some(server_info)) = link.server_info().await {
                     warnings.extend(
-                        server_info.health_warnings.iter().map(|warning| format!("{address}: {warning}")),
+                        server_info
+                            .health_warnings
+                            .iter()
+                            .map(|warning| format!("{address}: {warning}")),
                     );
                 }
             }
@@ -400,8 +440,10 @@ impl Node for RedisNode {
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        let (needs_permission_check, is_split) =
-            (self.needs_permission_check(&claim.name), keys::is_split(&claim.name));
+        let (needs_permission_check, is_split) = (
+            self.needs_permission_check(&claim.name),
+            keys::is_split(&claim.name),
+        );
         if !needs_permission_check && !is_split && !self.needs_replicas() {
             return self.acquire_lease(claim);
         }
@@ -456,8 +498,9 @@ impl Node for RedisNode {
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
         Box::pin(async move {
             let keys = Keys::of(name).all();
-            let reply =
-                self.run(name, &scripts::INSPECT, &keys, |command| command.number(Look::SHOWN as u64));
+            let reply = self.run(name, &scripts::INSPECT, &keys, |command| {
+                command.number(Look::SHOWN as u64)
+            });
             let reply = reply.await?;
             inspected(&reply).ok_or_else(|| unexpected("the inspect script", &reply))
         })

@@ -1,9 +1,10 @@
 //! Checks the user's permissions before a grant, so that the node can release the lease again.
 //!
-//! A user may be allowed to set a key and not to delete it. So before the first grant to a user that the URL
-//! names, the client tries all commands and keys that a lock needs. This costs one round trip for each prefix
-//! of lock names, such as `orders:` for `orders:42`, because key patterns usually end there. If the server
-//! denies something later, the same check finds the missing permissions.
+//! A user may be allowed to set a key and not to delete it. So before the first grant to a user
+//! that the URL names, the client tries all commands and keys that a lock needs. This costs one
+//! round trip for each prefix of lock names, such as `orders:` for `orders:42`, because key
+//! patterns usually end there. If the server denies something later, the same check finds the
+//! missing permissions.
 
 use std::sync::LazyLock;
 
@@ -48,8 +49,13 @@ impl RedisNode {
         }
     }
 
-    /// Returns `fault`, or if the server denied something, a fault that names the missing permissions.
-    pub(crate) async fn with_missing_permissions(&self, name: &LockName, fault: NodeFault) -> NodeFault {
+    /// Returns `fault`, or if the server denied something, a fault that names the missing
+    /// permissions.
+    pub(crate) async fn with_missing_permissions(
+        &self,
+        name: &LockName,
+        fault: NodeFault,
+    ) -> NodeFault {
         if !is_denied(&fault) {
             return fault;
         }
@@ -57,7 +63,11 @@ impl RedisNode {
         match self.missing(name).await {
             Ok(missing) if !missing.is_empty() => {
                 let denied = self.lacks(name, &missing);
-                if fault.applied() == Applied::Unknown { denied.perhaps_applied() } else { denied }
+                if fault.applied() == Applied::Unknown {
+                    denied.perhaps_applied()
+                } else {
+                    denied
+                }
             }
             _ => fault,
         }
@@ -69,19 +79,26 @@ impl RedisNode {
             Server::Cluster(cluster) => (Keys::of(name), Some(cluster.link_of(name).await?)),
             _ => (Keys::of(name), None),
         };
-        // Each command is tried on a key that does not exist, so it has no effect. Then each of the lock's
-        // keys is accessed without changing it.
+        // Each command is tried on a key that does not exist, so it has no effect. Then each of the
+        // lock's keys is accessed without changing it.
         let none = keys.none();
-        let commands = PROBES
-            .iter()
-            .map(|(verb, arguments)| arguments.iter().fold(Command::new(verb).joined(&none), Command::arg));
-        let commands = commands.chain([scripts::PROBE.by_source(&[none]), scripts::PROBE.by_hash(&[none])]);
+        let commands = PROBES.iter().map(|(verb, arguments)| {
+            arguments
+                .iter()
+                .fold(Command::new(verb).joined(&none), Command::arg)
+        });
+        let commands = commands.chain([
+            scripts::PROBE.by_source(&[none]),
+            scripts::PROBE.by_hash(&[none]),
+        ]);
         let commands = commands.map(|command| (None, command));
-        let reads = [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
-        let writes =
-            [keys.queue(), keys.readers()].map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
+        let reads =
+            [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
+        let writes = [keys.queue(), keys.readers()]
+            .map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
         let tried = commands.chain(reads).chain(writes).map(|(key, command)| {
-            let verb = String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
+            let verb =
+                String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
             let reply = link
                 .as_ref()
                 .map(|link| link.execute(command.clone()))
@@ -94,7 +111,9 @@ impl RedisNode {
                     {
                         Err(fault)
                     }
-                    (Err(fault), None) if is_denied_command(&fault) => Ok(Some(Permission::Command(verb))),
+                    (Err(fault), None) if is_denied_command(&fault) => {
+                        Ok(Some(Permission::Command(verb)))
+                    }
                     (Err(fault), Some(key)) if is_denied(&fault) && !is_denied_command(&fault) => {
                         Ok(Some(Permission::Key(key.concat())))
                     }
@@ -103,7 +122,11 @@ impl RedisNode {
             }
         });
         let tried: Vec<_> = tried.collect();
-        join_all(tried).await.into_iter().filter_map(Result::transpose).collect()
+        join_all(tried)
+            .await
+            .into_iter()
+            .filter_map(Result::transpose)
+            .collect()
     }
 
     /// Returns the fault that names the ACL rules to add.
@@ -113,7 +136,9 @@ impl RedisNode {
         let mut rules: Vec<String> = Vec::new();
         for permission in missing {
             let rule = match permission {
-                Permission::Key(key) if key.starts_with(beside) => format!("~{}*", acl::pattern_of(beside)),
+                Permission::Key(key) if key.starts_with(beside) => {
+                    format!("~{}*", acl::pattern_of(beside))
+                }
                 Permission::Key(key) => format!("~{}", acl::pattern_of(key)),
                 Permission::Command(verb) => format!("+{verb}"),
             };
@@ -126,7 +151,9 @@ impl RedisNode {
         let message = format!(
             "user {user} lacks permissions to take and release this lock (NOPERM); add: ACL SETUSER {user} {rules}"
         );
-        NodeFault::refused("NOPERM", message).with_remedy(Remedy::Access).with_acl_command(true)
+        NodeFault::refused("NOPERM", message)
+            .with_remedy(Remedy::Access)
+            .with_acl_command(true)
     }
 
     pub(crate) fn account(&self) -> &Account {

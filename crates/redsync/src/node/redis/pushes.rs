@@ -1,5 +1,6 @@
-//! Pushes: the Pub/Sub messages by which a script notifies a waiter of a grant, or of a free lock. Each
-//! client has its own channel. This file parses a message, and passes it to that client's listener.
+//! Pushes: the Pub/Sub messages by which a script notifies a waiter of a grant, or of a free lock.
+//! Each client has its own channel. This file parses a message, and passes it to that client's
+//! listener.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -23,13 +24,21 @@ impl Pushes {
         listeners.insert(client.clone(), listener);
     }
 
-    /// Passes a message on to the channel's listener. Unless `is_trusted`, the waiter must confirm a grant.
+    /// Passes a message on to the channel's listener. Unless `is_trusted`, the waiter must confirm
+    /// a grant.
     pub(crate) fn message(&self, channel: &str, payload: &[u8], is_trusted: bool) {
-        let Some(client) = keys::client_of(channel) else { return };
-        let Some(listener) = self.0.lock().get(client).and_then(Weak::upgrade) else { return };
+        let Some(client) = keys::client_of(channel) else {
+            return;
+        };
+        let Some(listener) = self.0.lock().get(client).and_then(Weak::upgrade) else {
+            return;
+        };
         match std::str::from_utf8(payload).ok().and_then(parse) {
             Some(Notice::Granted(grant)) => {
-                listener.granted(Grant { needs_confirming: !is_trusted, ..grant });
+                listener.granted(Grant {
+                    needs_confirming: !is_trusted,
+                    ..grant
+                });
             }
             Some(Notice::Freed(name)) => listener.freed(name),
             None => {}
@@ -48,8 +57,8 @@ enum Notice {
     Freed(LockName),
 }
 
-/// Reads `freed:NAME` or `ROUND:FENCE:LENGTH:TOKENNAME`. LENGTH is the token's, in bytes. FENCE is 0 if there
-/// is none.
+/// Reads `freed:NAME` or `ROUND:FENCE:LENGTH:TOKENNAME`. LENGTH is the token's, in bytes. FENCE is
+/// 0 if there is none.
 fn parse(text: &str) -> Option<Notice> {
     let (first, rest) = text.split_once(':')?;
     if first == "freed" {
@@ -59,8 +68,14 @@ fn parse(text: &str) -> Option<Notice> {
     let (length, rest) = rest.split_once(':')?;
     let (token, name) = rest.split_at_checked(length.parse().ok()?)?;
     let (token, name) = (Token::from_text(token).ok()?, LockName::new(name).ok()?);
-    let fence = Some(fence).filter(|fence| *fence != "0").map(str::parse::<Fence>).transpose().ok()?;
-    Some(Notice::Granted(Grant::new(name, token, Round::new(first.parse().ok()?)).fenced(fence)))
+    let fence = Some(fence)
+        .filter(|fence| *fence != "0")
+        .map(str::parse::<Fence>)
+        .transpose()
+        .ok()?;
+    Some(Notice::Granted(
+        Grant::new(name, token, Round::new(first.parse().ok()?)).fenced(fence),
+    ))
 }
 
 /// The subscriptions of one connection.
@@ -91,10 +106,17 @@ mod tests {
 
     #[test]
     fn a_grant_may_contain_colons_in_its_token_and_name() {
-        let Some(Notice::Granted(grant)) = parse("7:0:5:a:b:cna:me") else { panic!("it is one") };
-        assert_eq!((grant.token.as_str(), grant.name.as_str()), ("a:b:c", "na:me"));
+        let Some(Notice::Granted(grant)) = parse("7:0:5:a:b:cna:me") else {
+            panic!("it is one")
+        };
+        assert_eq!(
+            (grant.token.as_str(), grant.name.as_str()),
+            ("a:b:c", "na:me")
+        );
         assert_eq!((grant.round, grant.fence), (Round::new(7), None));
-        let Some(Notice::Granted(grant)) = parse("7:12:1:tn") else { panic!("it is one") };
+        let Some(Notice::Granted(grant)) = parse("7:12:1:tn") else {
+            panic!("it is one")
+        };
         assert_eq!(grant.fence, Fence::new(12).ok());
         assert!(matches!(parse("freed:x:y"), Some(Notice::Freed(name)) if name.as_str() == "x:y"));
     }

@@ -1,7 +1,7 @@
 //! Enters waiters into a lock's queue, renews their entries, and yields leases; all by `enter.lua`.
 //!
-//! The client subscribes to its channel first, so that it misses no push. If pushes are impossible or
-//! unreliable, the result tells the waiter how often to poll.
+//! The client subscribes to its channel first, so that it misses no push. If pushes are impossible
+//! or unreliable, the result tells the waiter how often to poll.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::OnceLock;
@@ -59,13 +59,20 @@ impl RedisNode {
             let further = self.run(name, &scripts::ENTER, keys, arguments).await;
             reply = further.map_err(NodeFault::perhaps_applied)?;
         }
-        let entered = entered(&reply, places.len()).ok_or_else(|| unexpected("the enter script", &reply))?;
-        if entered.places.iter().any(|placed| matches!(placed, Placed::Granted(_))) {
+        let entered =
+            entered(&reply, places.len()).ok_or_else(|| unexpected("the enter script", &reply))?;
+        if entered
+            .places
+            .iter()
+            .any(|placed| matches!(placed, Placed::Granted(_)))
+        {
             self.confirm_replicas(name).await?;
         }
         Ok(match contact.is_empty() {
             true => entered.unless_asked_within(POLL_INTERVAL),
-            false if self.may_lose_pushes(name) => entered.unless_asked_within(BACKUP_POLL_INTERVAL),
+            false if self.may_lose_pushes(name) => {
+                entered.unless_asked_within(BACKUP_POLL_INTERVAL)
+            }
             false => entered,
         })
     }
@@ -73,19 +80,27 @@ impl RedisNode {
     /// True if the subscription may be on another shard than the lock.
     fn may_lose_pushes(&self, name: &LockName) -> bool {
         !matches!(self.server, Server::Client { .. })
-            && self.capabilities(name, |capabilities| capabilities.counts_receivers.get() != Proof::Holds)
+            && self.capabilities(name, |capabilities| {
+                capabilities.counts_receivers.get() != Proof::Holds
+            })
     }
 
-    /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an empty text if
-    /// the client cannot subscribe.
-    pub(crate) async fn push_channel(&self, client: &ClientId, name: &LockName) -> Result<String, NodeFault> {
+    /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an
+    /// empty text if the client cannot subscribe.
+    pub(crate) async fn push_channel(
+        &self,
+        client: &ClientId,
+        name: &LockName,
+    ) -> Result<String, NodeFault> {
         let (is_subscribed, kind, channel) = match &self.server {
             Server::Link(link) => {
                 let is_cluster = link.connection().await?.capabilities.is_cluster;
                 let (kind, verb, channel) = match is_cluster {
-                    true => {
-                        ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot_of(name.as_str().as_bytes())))
-                    }
+                    true => (
+                        'S',
+                        "SSUBSCRIBE",
+                        keys::channel_in_slot(client, slot_of(name.as_str().as_bytes())),
+                    ),
                     false => ('P', "SUBSCRIBE", keys::channel(client)),
                 };
                 (link.subscribe(name, verb, &channel).await?, kind, channel)
@@ -95,22 +110,42 @@ impl RedisNode {
                 let (address, link) = cluster.link(Some(slot)).await?;
                 let channel = keys::channel_in_slot(client, slot);
                 let subscribing = link.subscribe(name, "SSUBSCRIBE", &channel);
-                (cluster.unless_replaced(Some(slot), &address, subscribing).await?, 'S', channel)
+                (
+                    cluster
+                        .unless_replaced(Some(slot), &address, subscribing)
+                        .await?,
+                    'S',
+                    channel,
+                )
             }
-            Server::Client { client: own, channels, number, .. } => {
+            Server::Client {
+                client: own,
+                channels,
+                number,
+                ..
+            } => {
                 let channel = keys::channel_of_node(client, *number);
                 let subscribing = || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
-                (channels.subscribe(&channel, subscribing).await?, 'P', channel)
+                (
+                    channels.subscribe(&channel, subscribing).await?,
+                    'P',
+                    channel,
+                )
             }
         };
-        Ok(if is_subscribed { format!("{kind}{channel}") } else { String::new() })
+        Ok(if is_subscribed {
+            format!("{kind}{channel}")
+        } else {
+            String::new()
+        })
     }
 }
 
-/// The locks that this client has queued for since it last found them free: a direct-mapped cache of the
-/// hashes of their names. A wrong answer only makes a release slower.
+/// The locks that this client has queued for since it last found them free: a direct-mapped cache
+/// of the hashes of their names. A wrong answer only makes a release slower.
 ///
-/// It is allocated at the first entry into a queue, so a client without waiters never computes a hash.
+/// It is allocated at the first entry into a queue, so a client without waiters never computes a
+/// hash.
 #[derive(Default)]
 pub(crate) struct RecentlyQueued(OnceLock<Box<[AtomicU64]>>);
 
@@ -118,7 +153,9 @@ impl RecentlyQueued {
     const CAPACITY: usize = 1024;
 
     fn insert(&self, name: &LockName) {
-        let hashes = self.0.get_or_init(|| (0..Self::CAPACITY).map(|_| AtomicU64::new(0)).collect());
+        let hashes = self
+            .0
+            .get_or_init(|| (0..Self::CAPACITY).map(|_| AtomicU64::new(0)).collect());
         let hash = Self::hash(name);
         hashes[hash as usize % Self::CAPACITY].store(hash, Ordering::Relaxed);
     }
@@ -133,7 +170,9 @@ impl RecentlyQueued {
     }
 
     pub(crate) fn contains(&self, name: &LockName) -> bool {
-        let Some(hashes) = self.0.get() else { return false };
+        let Some(hashes) = self.0.get() else {
+            return false;
+        };
         let hash = Self::hash(name);
         hashes[hash as usize % Self::CAPACITY].load(Ordering::Relaxed) == hash
     }

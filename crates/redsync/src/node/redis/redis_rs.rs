@@ -14,8 +14,8 @@ use super::faults::refused;
 use crate::node::{Answer, NodeFault};
 use crate::sync::Mutex;
 
-/// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a `MultiplexedConnection` or a
-/// `ConnectionManager`.
+/// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a
+/// `MultiplexedConnection` or a `ConnectionManager`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,9 +32,9 @@ use crate::sync::Mutex;
 ///
 /// Waiters poll the server, unless it can notify them: see [`with_pushes`](Self::with_pushes).
 ///
-/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again after it has
-/// broken. The other connections of redsync, which [`Redsync::connect`](crate::Redsync::connect) makes, are
-/// faster and notice failovers.
+/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again
+/// after it has broken. The other connections of redsync, which
+/// [`Redsync::connect`](crate::Redsync::connect) makes, are faster and notice failovers.
 pub struct RedisRs<C> {
     name: String,
     connection: C,
@@ -43,8 +43,8 @@ pub struct RedisRs<C> {
     resubscribed_at: AtomicU64,
 }
 
-/// Takes the server's messages from a connection of the redis crate, so that waiters learn of their turn at
-/// once.
+/// Takes the server's messages from a connection of the redis crate, so that waiters learn of their
+/// turn at once.
 ///
 /// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to
 /// [`RedisRs::with_pushes`]. The connection must use RESP3 (`?protocol=resp3`).
@@ -59,21 +59,35 @@ struct Subscribed {
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
-    /// The client that uses `connection`. Messages call the server `name`, which must not contain a password.
+    /// The client that uses `connection`. Messages call the server `name`, which must not contain a
+    /// password.
     pub fn new(name: impl Into<String>, connection: C) -> Self {
-        Self { name: name.into(), connection, pushes: None, resubscribed_at: AtomicU64::new(0) }
+        Self {
+            name: name.into(),
+            connection,
+            pushes: None,
+            resubscribed_at: AtomicU64::new(0),
+        }
     }
 
     /// The same client, whose server notifies waiters by these messages.
     #[must_use]
     pub fn with_pushes(self, pushes: &RedisRsPushes) -> Self {
-        Self { pushes: Some(pushes.clone()), ..self }
+        Self {
+            pushes: Some(pushes.clone()),
+            ..self
+        }
     }
 
     async fn send(mut connection: C, command: &Command) -> Result<Reply, NodeFault> {
         let mut request = redis::Cmd::new();
         command.parts().for_each(|part| _ = request.arg(part));
-        reply(connection.req_packed_command(&request).await.map_err(|error| fault(&error))?)
+        reply(
+            connection
+                .req_packed_command(&request)
+                .await
+                .map_err(|error| fault(&error))?,
+        )
     }
 
     /// Subscribes to all channels again if the connection has broken since.
@@ -84,9 +98,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
             return;
         }
         let channels = pushes.0.lock().channels.clone();
-        let Ok(takes_pushes) = self.takes_pushes().await else { return };
+        let Ok(takes_pushes) = self.takes_pushes().await else {
+            return;
+        };
         for (channel, _) in channels.iter().filter(|_| takes_pushes) {
-            let sent = Self::send(self.connection.clone(), &Command::new("SUBSCRIBE").arg(channel)).await;
+            let sent = Self::send(
+                self.connection.clone(),
+                &Command::new("SUBSCRIBE").arg(channel),
+            )
+            .await;
             if sent.is_err_and(|fault| fault.code().is_none()) {
                 return;
             }
@@ -96,13 +116,13 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         pushes.interrupted();
     }
 
-    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all other
-    /// commands.
+    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all
+    /// other commands.
     async fn takes_pushes(&self) -> Result<bool, NodeFault> {
         match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
-            Ok(Reply::Array(fields)) => {
-                Ok(fields.chunks(2).any(|field| field == [Reply::Text(b"proto".into()), Reply::Int(3)]))
-            }
+            Ok(Reply::Array(fields)) => Ok(fields
+                .chunks(2)
+                .any(|field| field == [Reply::Text(b"proto".into()), Reply::Int(3)])),
             Err(fault) if fault.code().is_none() => Err(fault),
             _ => Ok(false),
         }
@@ -111,7 +131,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
 
 impl RedisRsPushes {
     /// Returns the function for the redis crate's `set_push_sender`.
-    pub fn sender(&self) -> impl Fn(PushInfo) -> Result<(), redis::aio::SendError> + Send + Sync + 'static {
+    pub fn sender(
+        &self,
+    ) -> impl Fn(PushInfo) -> Result<(), redis::aio::SendError> + Send + Sync + 'static {
         let pushes = self.clone();
         move |push| {
             pushes.take(&push);
@@ -126,12 +148,9 @@ impl RedisRsPushes {
                 self.interrupted();
             }
             (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
-                let found = self
-                    .0
-                    .lock()
-                    .channels
-                    .iter()
-                    .find_map(|(name, messages)| (name.as_bytes() == channel).then(|| messages.clone()));
+                let found = self.0.lock().channels.iter().find_map(|(name, messages)| {
+                    (name.as_bytes() == channel).then(|| messages.clone())
+                });
                 found.iter().for_each(|messages| messages.message(payload));
             }
             _ => {}
@@ -141,32 +160,45 @@ impl RedisRsPushes {
     /// Makes the waiters poll the server, because pushes may have been lost.
     fn interrupted(&self) {
         let channels = self.0.lock().channels.clone();
-        channels.iter().for_each(|(_, messages)| messages.interrupted());
+        channels
+            .iter()
+            .for_each(|(_, messages)| messages.interrupted());
     }
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
     fn execute(&self, command: Command) -> Answer<'_, Reply> {
         Box::pin(async move {
-            // The command does not wait for the subscriptions, or a later command could overtake it.
+            // The command does not wait for the subscriptions, or a later command could overtake
+            // it.
             tokio::join!(biased; self.subscribe_again(), Self::send(self.connection.clone(), &command)).1
         })
     }
 
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool> {
         Box::pin(async move {
-            let Some(pushes) = &self.pushes else { return Ok(false) };
+            let Some(pushes) = &self.pushes else {
+                return Ok(false);
+            };
             if !self.takes_pushes().await? {
                 return Ok(false);
             }
             let subscribe = Command::new("SUBSCRIBE").arg(channel);
-            pushes.0.lock().channels.push((channel.to_owned(), messages));
+            pushes
+                .0
+                .lock()
+                .channels
+                .push((channel.to_owned(), messages));
             match Self::send(self.connection.clone(), &subscribe).await {
                 Ok(_) => Ok(true),
                 Err(fault) => {
                     pushes.0.lock().channels.retain(|(name, _)| name != channel);
                     // The user may lack the permission.
-                    if fault.code().is_some() { Ok(false) } else { Err(fault) }
+                    if fault.code().is_some() {
+                        Ok(false)
+                    } else {
+                        Err(fault)
+                    }
                 }
             }
         })
@@ -175,7 +207,11 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
 
 fn fault(error: &RedisError) -> NodeFault {
     match error.code() {
-        Some(code) => refused(code, error.detail().unwrap_or_default(), &Account::default()),
+        Some(code) => refused(
+            code,
+            error.detail().unwrap_or_default(),
+            &Account::default(),
+        ),
         None if error.is_connection_refusal() => NodeFault::unreachable(error.to_string()),
         // The server may have got the command.
         None => NodeFault::disconnected(error.to_string()),
@@ -183,22 +219,34 @@ fn fault(error: &RedisError) -> NodeFault {
 }
 
 fn reply(value: Value) -> Result<Reply, NodeFault> {
-    let all = |values: Vec<Value>| values.into_iter().map(reply).collect::<Result<_, _>>().map(Reply::Array);
+    let all = |values: Vec<Value>| {
+        values
+            .into_iter()
+            .map(reply)
+            .collect::<Result<_, _>>()
+            .map(Reply::Array)
+    };
     match value {
         Value::Nil => Ok(Reply::Nil),
         Value::Int(number) => Ok(Reply::Int(number)),
         Value::Boolean(yes) => Ok(Reply::Int(yes.into())),
         Value::BulkString(text) => Ok(Reply::Text(text)),
-        Value::SimpleString(text) | Value::VerbatimString { text, .. } => Ok(Reply::Text(text.into_bytes())),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => {
+            Ok(Reply::Text(text.into_bytes()))
+        }
         Value::Okay => Ok(Reply::Text(b"OK".to_vec())),
         Value::Array(values) | Value::Set(values) => all(values),
         Value::Map(pairs) => all(pairs.into_iter().flat_map(<[Value; 2]>::from).collect()),
-        Value::ServerError(error) => {
-            Err(refused(error.code(), error.details().unwrap_or_default(), &Account::default()))
-        }
+        Value::ServerError(error) => Err(refused(
+            error.code(),
+            error.details().unwrap_or_default(),
+            &Account::default(),
+        )),
         // The confirmation of a subscription.
         Value::Push { .. } => Ok(Reply::Nil),
-        _ => Err(NodeFault::nonsense("the server sent a reply of an unknown type")),
+        _ => Err(NodeFault::nonsense(
+            "the server sent a reply of an unknown type",
+        )),
     }
 }
 
@@ -216,6 +264,10 @@ impl<C> fmt::Debug for RedisRs<C> {
 
 impl fmt::Debug for RedisRsPushes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RedisRsPushes({} channels)", self.0.lock().channels.len())
+        write!(
+            f,
+            "RedisRsPushes({} channels)",
+            self.0.lock().channels.len()
+        )
     }
 }

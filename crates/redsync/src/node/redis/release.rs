@@ -1,7 +1,7 @@
 //! Releases a lease, and hands the lock over to the first waiter.
 //!
-//! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a batch. The
-//! release script handles every other case.
+//! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a
+//! batch. The release script handles every other case.
 
 use super::client::{Command, Effect, Reply};
 use super::compare_delete::Remaining;
@@ -19,15 +19,16 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let releases
-        // overtake each other.
+        // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let
+        // releases overtake each other.
         if token.is_shared() || self.recently_queued.contains(name) {
             return self.release_by_script(name, token, succession).await;
         }
         match self.compare_delete(name, token).await? {
             Remaining::Nothing => {}
             Remaining::HandOver => {
-                // The lease is gone. If this fails, the first waiter finds the lock free at its next request.
+                // The lease is gone. If this fails, the first waiter finds the lock free at its
+                // next request.
                 _ = self.release_by_script(name, token, succession).await;
             }
             Remaining::Everything => {
@@ -56,7 +57,11 @@ impl RedisNode {
         succession: Succession,
     ) -> Result<Released, NodeFault> {
         let keys = &Keys::of(name).all();
-        let script = if token.is_shared() { &scripts::RELEASE_SHARED } else { &scripts::RELEASE };
+        let script = if token.is_shared() {
+            &scripts::RELEASE_SHARED
+        } else {
+            &scripts::RELEASE
+        };
         let arguments = |command: Command| {
             let command = command.arg(token.as_str());
             match succession {
@@ -65,8 +70,8 @@ impl RedisNode {
             }
         };
         let mut reply = self.run_on_primary(name, script, keys, arguments).await?;
-        // One call drops a limited number of dead waiters. Only the first call's reply shows whether the
-        // token had the lease.
+        // One call drops a limited number of dead waiters. Only the first call's reply shows
+        // whether the token had the lease.
         let (mut first, mut repeated_calls) = (None, RepeatedCalls::default());
         while let Reply::Int(unfinished @ UNFINISHED..) = reply {
             // Boxed, to keep the future small for the usual release.
@@ -75,7 +80,10 @@ impl RedisNode {
             let further = Box::pin(self.run(name, script, keys, arguments)).await;
             reply = further.map_err(NodeFault::perhaps_applied)?;
         }
-        match first.filter(|first| *first != Reply::Int(0)).unwrap_or(reply) {
+        match first
+            .filter(|first| *first != Reply::Int(0))
+            .unwrap_or(reply)
+        {
             Reply::Int(2) => Ok(Released::Left),
             Reply::Int(1) => Ok(Released::Released),
             Reply::Int(0) => Ok(Released::NotHeld),

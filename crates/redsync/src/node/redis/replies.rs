@@ -1,5 +1,5 @@
-//! Parses the replies of scripts, and converts numbers to script arguments. The header of each `.lua` file
-//! defines its reply.
+//! Parses the replies of scripts, and converts numbers to script arguments. The header of each
+//! `.lua` file defines its reply.
 
 use std::time::Duration;
 
@@ -10,8 +10,11 @@ use crate::protocol::{Fence, Proposal, Ticket};
 
 /// Reads `{holder, milliseconds left, microseconds, position…}`.
 pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
-    let Reply::Array(parts) = reply else { return None };
-    let (Some(holder), [Reply::Int(micros), places @ ..]) = (parts.get(..2), parts.get(2..)?) else {
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
+    let (Some(holder), [Reply::Int(micros), places @ ..]) = (parts.get(..2), parts.get(2..)?)
+    else {
         return None;
     };
     let placed = |place: &Reply| match place {
@@ -21,13 +24,19 @@ pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
     };
     let places: Vec<Placed> = places.iter().map(placed).collect::<Option<_>>()?;
     let is_complete = places.len() == expected;
-    is_complete.then_some(Entered::new(places, holder_with_time(holder).ok()?, u64::try_from(*micros).ok()?))
+    is_complete.then_some(Entered::new(
+        places,
+        holder_with_time(holder).ok()?,
+        u64::try_from(*micros).ok()?,
+    ))
 }
 
-/// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader, milliseconds
-/// left, …}, token, ticket, token, ticket, …}`.
+/// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader,
+/// milliseconds left, …}, token, ticket, token, ticket, …}`.
 pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
-    let Reply::Array(parts) = reply else { return None };
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
     let [
         holder,
         left,
@@ -40,7 +49,11 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
     else {
         return None;
     };
-    let readers = readers.chunks(2).map(holder_with_time).collect::<Result<_, _>>().ok()?;
+    let readers = readers
+        .chunks(2)
+        .map(holder_with_time)
+        .collect::<Result<_, _>>()
+        .ok()?;
     let holder = match holder {
         Reply::Nil => None,
         holder => Some(holder_with_time(&[holder.clone(), left.clone()]).ok()?),
@@ -48,13 +61,17 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
     let in_queue = |pair: &[Reply]| match pair {
         [Reply::Text(token), Reply::Text(ticket)] => {
             let ticket: f64 = String::from_utf8_lossy(ticket).parse().ok()?;
-            Some(QueueEntry::new(String::from_utf8_lossy(token), Ticket::from_micros(ticket as u64)))
+            Some(QueueEntry::new(
+                String::from_utf8_lossy(token),
+                Ticket::from_micros(ticket as u64),
+            ))
         }
         _ => None,
     };
     let queue = queue.chunks(2).map(in_queue).collect::<Option<_>>()?;
-    let look =
-        Look::new(holder, queue, u64::try_from(*waiting).ok()?).read_by(readers).fenced(fence_at(*counter));
+    let look = Look::new(holder, queue, u64::try_from(*waiting).ok()?)
+        .read_by(readers)
+        .fenced(fence_at(*counter));
     Some(match u64::try_from(*micros).ok()? {
         0 => look,
         micros => look.at(micros),
@@ -75,23 +92,31 @@ pub(crate) fn fence_at(counter: i64) -> Option<Fence> {
     Fence::new(u64::try_from(counter).ok()?).ok()
 }
 
-/// Returns the proposed fence, or 0, and the counter's retention in milliseconds, as scripts take them.
+/// Returns the proposed fence, or 0, and the counter's retention in milliseconds, as scripts take
+/// them.
 pub(crate) fn numbers(proposal: Option<Proposal>) -> (u64, u64) {
-    proposal.map_or((0, 0), |proposal| (proposal.fence.as_u64(), millis(proposal.retention)))
+    proposal.map_or((0, 0), |proposal| {
+        (proposal.fence.as_u64(), millis(proposal.retention))
+    })
 }
 
 /// Returns at least 1, and at most what a server can store.
 pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).clamp(1, 1 << 52)
+    u64::try_from(duration.as_millis())
+        .unwrap_or(u64::MAX)
+        .clamp(1, 1 << 52)
 }
 
 /// Reads a script's `{value, milliseconds left}`. −1 means a key without an expiry.
 pub(crate) fn holder_with_time(reply: &[Reply]) -> Result<Holder, NodeFault> {
     let [Reply::Text(token), Reply::Int(millis)] = reply else {
-        return Err(NodeFault::nonsense(format!("the server answered {reply:?} in place of a holder")));
+        return Err(NodeFault::nonsense(format!(
+            "the server answered {reply:?} in place of a holder"
+        )));
     };
-    let time_left =
-        u64::try_from(*millis).map_or(TimeLeft::Forever, |left| TimeLeft::For(Duration::from_millis(left)));
+    let time_left = u64::try_from(*millis).map_or(TimeLeft::Forever, |left| {
+        TimeLeft::For(Duration::from_millis(left))
+    });
     Ok(holder_of(token, time_left))
 }
 

@@ -1,5 +1,5 @@
-//! The state of `failover` during a takeover: the connection to the former primary, and for each lease
-//! whether it has reached the new one.
+//! The state of `failover` during a takeover: the connection to the former primary, and for each
+//! lease whether it has reached the new one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,8 +38,14 @@ impl Takeovers {
         }
         let (now, key) = (SystemClock.now(), (name.clone(), token.clone()));
         self.all.retain(|takeover| now < takeover.end);
-        let latest = self.all.iter().rev().find_map(|takeover| takeover.leases.get(&key));
-        latest.filter(|(_, end)| now < *end).map_or(Progress::Unknown, |(progress, _)| *progress)
+        let latest = self
+            .all
+            .iter()
+            .rev()
+            .find_map(|takeover| takeover.leases.get(&key));
+        latest
+            .filter(|(_, end)| now < *end)
+            .map_or(Progress::Unknown, |(progress, _)| *progress)
     }
 
     /// Records the progress of a lease by a request that was sent at `sent`.
@@ -51,8 +57,10 @@ impl Takeovers {
         progress: Progress,
     ) {
         let (takeover, end) = (self.after(predecessor), sent + claim.expiry.as_duration());
-        let noted =
-            takeover.leases.entry((claim.name.clone(), claim.token.clone())).or_insert((progress, end));
+        let noted = takeover
+            .leases
+            .entry((claim.name.clone(), claim.token.clone()))
+            .or_insert((progress, end));
         *noted = (noted.0.then(progress), end);
         takeover.end = takeover.end.max(end);
     }
@@ -60,7 +68,10 @@ impl Takeovers {
     /// Records that the present primary has extended the lease.
     pub(crate) fn record_arrival(&mut self, claim: &Claim) {
         for takeover in &mut self.all {
-            if let Some((progress, _)) = takeover.leases.get_mut(&(claim.name.clone(), claim.token.clone())) {
+            if let Some((progress, _)) = takeover
+                .leases
+                .get_mut(&(claim.name.clone(), claim.token.clone()))
+            {
                 *progress = progress.then(Progress::Arrived);
             }
         }
@@ -79,24 +90,40 @@ impl Takeovers {
 
     /// Returns the connection to a former primary, which is at `address`.
     pub(crate) fn link(&mut self, predecessor: &Arc<Predecessor>, address: Address) -> Arc<Link> {
-        Arc::clone(self.after(predecessor).link.get_or_insert_with(|| Arc::new(Link::unreported(address))))
+        Arc::clone(
+            self.after(predecessor)
+                .link
+                .get_or_insert_with(|| Arc::new(Link::unreported(address))),
+        )
     }
 
-    /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each failed
-    /// extension would send another.
+    /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each
+    /// failed extension would send another.
     pub(crate) fn may_query_settings(&mut self) -> bool {
         let now = SystemClock.now();
-        let is_due =
-            self.queried_at.is_none_or(|queried_at| now.saturating_since(queried_at) >= QUERY_INTERVAL);
+        let is_due = self
+            .queried_at
+            .is_none_or(|queried_at| now.saturating_since(queried_at) >= QUERY_INTERVAL);
         self.queried_at = if is_due { Some(now) } else { self.queried_at };
         is_due
     }
 
     fn after(&mut self, predecessor: &Arc<Predecessor>) -> &mut Takeover {
-        let found = self.all.iter().position(|takeover| Arc::ptr_eq(&takeover.predecessor, predecessor));
+        let found = self
+            .all
+            .iter()
+            .position(|takeover| Arc::ptr_eq(&takeover.predecessor, predecessor));
         let index = found.unwrap_or_else(|| {
-            let (predecessor, end) = (Arc::clone(predecessor), SystemClock.now() + predecessor.cut_off);
-            self.all.push(Takeover { predecessor, link: None, leases: HashMap::new(), end });
+            let (predecessor, end) = (
+                Arc::clone(predecessor),
+                SystemClock.now() + predecessor.cut_off,
+            );
+            self.all.push(Takeover {
+                predecessor,
+                link: None,
+                leases: HashMap::new(),
+                end,
+            });
             self.all.len() - 1
         });
         &mut self.all[index]

@@ -1,12 +1,12 @@
 //! Detects a reboot, and removes the leases from before it.
 //!
-//! The boot time clock restarts with each boot. So a long lease from before a reboot would look valid again
-//! once the new uptime reaches the time of its grant.
+//! The boot time clock restarts with each boot. So a long lease from before a reboot would look
+//! valid again once the new uptime reaches the time of its grant.
 //!
-//! The kernel has an id for each boot. But LXC and systemd-nspawn show each container a random one, and
-//! Windows promises none, so a different id does not prove a reboot. The table `redsync_boots` lists the ids
-//! that processes have read in this boot, and the time of day at which it began. A process that finds its own
-//! id there knows that the machine has not restarted since.
+//! The kernel has an id for each boot. But LXC and systemd-nspawn show each container a random one,
+//! and Windows promises none, so a different id does not prove a reboot. The table `redsync_boots`
+//! lists the ids that processes have read in this boot, and the time of day at which it began. A
+//! process that finds its own id there knows that the machine has not restarted since.
 //!
 //! In doubt, a lease stays valid until it expires.
 
@@ -17,8 +17,8 @@ use crate::clock::Clock;
 use crate::sys::Boot;
 
 impl Boot {
-    /// True if processes outside of this one's time namespace use the file. Their leases would look expired
-    /// to this process, or not yet begun.
+    /// True if processes outside of this one's time namespace use the file. Their leases would look
+    /// expired to this process, or not yet begun.
     pub(super) fn has_another_clock(
         &self,
         connection: &Connection,
@@ -48,19 +48,26 @@ impl Boot {
         )
     }
 
-    /// Lists this boot, and removes the leases and queue entries of earlier boots. Call it in a transaction,
-    /// with times that were read inside it.
-    pub(super) fn register(&self, transaction: &Connection, now: i64, began: i64) -> rusqlite::Result<()> {
+    /// Lists this boot, and removes the leases and queue entries of earlier boots. Call it in a
+    /// transaction, with times that were read inside it.
+    pub(super) fn register(
+        &self,
+        transaction: &Connection,
+        now: i64,
+        began: i64,
+    ) -> rusqlite::Result<()> {
         if self.has_rebooted(transaction, now, began)? {
             for table in TABLES {
-                let of_former = format!("DELETE FROM {table} WHERE boot IN (SELECT id FROM redsync_boots)");
+                let of_former =
+                    format!("DELETE FROM {table} WHERE boot IN (SELECT id FROM redsync_boots)");
                 transaction.execute(&of_former, [])?;
             }
             transaction.execute("DELETE FROM redsync_boots", [])?;
         } else if !self.is_kernels {
-            // If the boot's start time has moved, the cause may be a reboot rather than a clock correction.
-            // The listed kernel id is then stale. A process that sees the new kernel id would delete the rows
-            // that this container writes with the stale one, so stop using it.
+            // If the boot's start time has moved, the cause may be a reboot rather than a clock
+            // correction. The listed kernel id is then stale. A process that sees the new kernel id
+            // would delete the rows that this container writes with the stale one, so stop using
+            // it.
             transaction.execute(
                 "UPDATE redsync_boots SET is_kernels = FALSE
                  WHERE abs(began - ?1) >= ?2 AND ?3 NOT IN (SELECT id FROM redsync_boots)",
@@ -68,9 +75,9 @@ impl Boot {
             )?;
         }
         self.list(transaction, began)?;
-        // Rows with an unlisted id come from older versions, which do not fill `redsync_boots`. If the
-        // kernel's id is listed, these rows are from an earlier boot. Otherwise this container may be seeing
-        // live rows of processes outside it, so their ids are listed too.
+        // Rows with an unlisted id come from older versions, which do not fill `redsync_boots`. If
+        // the kernel's id is listed, these rows are from an earlier boot. Otherwise this container
+        // may be seeing live rows of processes outside it, so their ids are listed too.
         transaction.execute(
             &format!(
                 "INSERT OR IGNORE INTO redsync_boots SELECT boot, FALSE, ?1 FROM ({ROWS})
@@ -80,12 +87,16 @@ impl Boot {
             (began, now),
         )?;
         for table in TABLES {
-            let of_others = format!("DELETE FROM {table} WHERE boot NOT IN (SELECT id FROM redsync_boots)");
+            let of_others =
+                format!("DELETE FROM {table} WHERE boot NOT IN (SELECT id FROM redsync_boots)");
             transaction.execute(&of_others, [])?;
             if self.is_kernels {
-                // Containers wrote these rows. They get the kernel's id, because older versions delete rows
-                // with any other id.
-                transaction.execute(&format!("UPDATE {table} SET boot = ?1 WHERE boot <> ?1"), [&self.id])?;
+                // Containers wrote these rows. They get the kernel's id, because older versions
+                // delete rows with any other id.
+                transaction.execute(
+                    &format!("UPDATE {table} SET boot = ?1 WHERE boot <> ?1"),
+                    [&self.id],
+                )?;
             }
         }
         Ok(())
@@ -97,23 +108,31 @@ impl Boot {
             "INSERT INTO redsync_boots VALUES (?1, ?2, ?3) ON CONFLICT (id) DO UPDATE SET is_kernels = excluded.is_kernels",
             (&self.id, self.is_kernels, began),
         )?;
-        connection.execute("UPDATE redsync_boots SET began = ?1", [began]).map(drop)
+        connection
+            .execute("UPDATE redsync_boots SET began = ?1", [began])
+            .map(drop)
     }
 
-    /// Returns the boot id for new rows: the kernel's, if this process sees it or another one has listed it.
-    /// Older versions delete rows with any other id. The kernel's id may be listed while a container has the
-    /// file open, so a container queries it in each transaction.
+    /// Returns the boot id for new rows: the kernel's, if this process sees it or another one has
+    /// listed it. Older versions delete rows with any other id. The kernel's id may be listed while
+    /// a container has the file open, so a container queries it in each transaction.
     pub(super) fn id_for_rows(&self, transaction: &Connection) -> rusqlite::Result<String> {
         if self.is_kernels {
             return Ok(self.id.clone());
         }
-        let mut kernels = transaction.prepare_cached("SELECT id FROM redsync_boots WHERE is_kernels")?;
+        let mut kernels =
+            transaction.prepare_cached("SELECT id FROM redsync_boots WHERE is_kernels")?;
         let known = kernels.query_row([], |row| row.get(0)).optional()?;
         Ok(known.unwrap_or_else(|| self.id.clone()))
     }
 
     /// True if the machine has certainly restarted since the file's ids were listed.
-    fn has_rebooted(&self, transaction: &Connection, now: i64, began: i64) -> rusqlite::Result<bool> {
+    fn has_rebooted(
+        &self,
+        transaction: &Connection,
+        now: i64,
+        began: i64,
+    ) -> rusqlite::Result<bool> {
         let (has_ids, has_this, has_kernels, former): (bool, bool, bool, i64) = transaction.query_row(
             "SELECT count(*) > 0, coalesce(max(id = ?1), FALSE), coalesce(max(is_kernels), FALSE), coalesce(max(began), 0)
              FROM redsync_boots",
@@ -132,18 +151,18 @@ impl Boot {
         )?;
         let kernel_has_another_id = has_kernels && self.is_kernels;
         let clock_went_back = last_grant > now;
-        // The former boot lasted at least until its last grant, so this one began later by at least that
-        // time. People and NTP rarely correct a clock by so much.
+        // The former boot lasted at least until its last grant, so this one began later by at least
+        // that time. People and NTP rarely correct a clock by so much.
         let began_later = began.saturating_sub(former) >= last_grant / 1_000 + CORRECTION;
         Ok(kernel_has_another_id || clock_went_back || began_later)
     }
 }
 
-/// Returns the time of day at which this boot began, in microseconds since 1970. It changes when the wall
-/// clock is set.
+/// Returns the time of day at which this boot began, in microseconds since 1970. It changes when
+/// the wall clock is set.
 pub(super) fn began(clock: &dyn Clock) -> i64 {
-    // The wall clock is read first. A pause between the two readings then makes the boot look older, which
-    // voids no lease.
+    // The wall clock is read first. A pause between the two readings then makes the boot look
+    // older, which voids no lease.
     let wall = micros(clock.wall_micros());
     wall.saturating_sub(now_nanos(clock) / 1_000)
 }

@@ -11,15 +11,21 @@ pub(crate) fn unusable(code: &str, message: impl Into<String>) -> NodeFault {
 }
 
 pub(super) fn no_directory(directory: &Path) -> NodeFault {
-    NodeFault::unreachable(format!("there is no directory {}; make it", directory.display()))
-        .with_remedy(Remedy::Store)
+    NodeFault::unreachable(format!(
+        "there is no directory {}; make it",
+        directory.display()
+    ))
+    .with_remedy(Remedy::Store)
 }
 
-/// The fault for an unreadable boot id. Without it, a process would mistake valid leases for those of an
-/// earlier boot. `why` is empty, or begins with a colon.
+/// The fault for an unreadable boot id. Without it, a process would mistake valid leases for those
+/// of an earlier boot. `why` is empty, or begins with a colon.
 #[allow(dead_code, reason = "some systems have no id to read")]
 pub(crate) fn no_boot_id(source: &str, why: &str) -> NodeFault {
-    unusable("BOOT", format!("the store cannot read {source}, which it needs to recognise old leases{why}"))
+    unusable(
+        "BOOT",
+        format!("the store cannot read {source}, which it needs to recognise old leases{why}"),
+    )
 }
 
 /// Turns an error of the file system into a fault.

@@ -1,11 +1,12 @@
 //! The files of a store: their modes, and which files are refused.
 //!
-//! SQLite keeps three files: the database, `-wal` and `-shm`. It gives the other two the mode of the
-//! database. Mode 0600 is the default, because a user who may read one of them can block the store with a
-//! shared lock.
+//! SQLite keeps three files: the database, `-wal` and `-shm`. It gives the other two the mode of
+//! the database. Mode 0600 is the default, because a user who may read one of them can block the
+//! store with a shared lock.
 //!
-//! SQLite gets a path without symbolic links, and does not create the database itself. This module checks an
-//! existing file before SQLite opens it, and sets a new file's mode before other users see it.
+//! SQLite gets a path without symbolic links, and does not create the database itself. This module
+//! checks an existing file before SQLite opens it, and sets a new file's mode before other users
+//! see it.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
@@ -22,15 +23,16 @@ use crate::sys;
 
 /// Held while a database file is created and opened.
 ///
-/// POSIX drops all locks of a process on a file when the process closes any descriptor of that file. So no
-/// thread may close a descriptor of a database that SQLite has already opened in this process.
+/// POSIX drops all locks of a process on a file when the process closes any descriptor of that
+/// file. So no thread may close a descriptor of a database that SQLite has already opened in this
+/// process.
 pub(super) fn opening() -> MutexGuard<'static, ()> {
     static OPENING: Mutex<()> = Mutex::new(());
     OPENING.lock()
 }
 
-/// Creates the database file if there is none, checks all three files, and returns the database's path
-/// without symbolic links in its directories.
+/// Creates the database file if there is none, checks all three files, and returns the database's
+/// path without symbolic links in its directories.
 pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault> {
     let path = without_links(path)?;
     create(&path, access).map_err(|error| cannot_create(&path, error))?;
@@ -39,7 +41,8 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
         match fs::symlink_metadata(&file) {
             Ok(found) => {
                 require_regular_file(&file, &found)?;
-                sys::correct_mode(&file, &found, access).map_err(|error| cannot_set_mode(&file, error))?;
+                sys::correct_mode(&file, &found, access)
+                    .map_err(|error| cannot_set_mode(&file, error))?;
             }
             // SQLite creates the two others.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -47,7 +50,10 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
         }
     }
     if path.parent().is_some_and(sys::is_too_full_to_map) {
-        return Err(unusable("FULL", format!("the disk that {} is on is full", path.display())));
+        return Err(unusable(
+            "FULL",
+            format!("the disk that {} is on is full", path.display()),
+        ));
     }
     Ok(path)
 }
@@ -76,7 +82,10 @@ fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
         let shown = directory.display();
         match error.kind() {
             ErrorKind::NotFound => no_directory(directory),
-            _ => unusable("CANTOPEN", format!("the directory {shown} cannot be entered: {error}")),
+            _ => unusable(
+                "CANTOPEN",
+                format!("the directory {shown} cannot be entered: {error}"),
+            ),
         }
         .with_source(error)
     })?;
@@ -88,11 +97,11 @@ fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
 
 /// Replaces an alias by the file's own name. A symbolic link stays, and is refused.
 ///
-/// SAFETY RULE: Windows also opens `production.db` as `PRODUC~1.DB`. SQLite would keep a log for each name,
-/// and both would grant the same lock.
+/// SAFETY RULE: Windows also opens `production.db` as `PRODUC~1.DB`. SQLite would keep a log for
+/// each name, and both would grant the same lock.
 fn with_real_name(path: PathBuf) -> PathBuf {
-    // Resolves the directories separately, because Windows may spell a long path with a prefix that its
-    // shorter directory lacks.
+    // Resolves the directories separately, because Windows may spell a long path with a prefix that
+    // its shorter directory lacks.
     let directory = |file: &Path| sys::real_path(file.parent()?).ok();
     match sys::real_path(&path) {
         Ok(real) if directory(&real) == directory(&path) && !path.is_symlink() => real,
@@ -123,17 +132,23 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
 
 /// Returns the name of a file beside `path` that differs from it only in its percent-encoding.
 ///
-/// SAFETY RULE: one of two clients may write `my locks.db` and the other `my%20locks.db`. With a store each,
-/// both would get the same lock. No name is decoded, because stores with a `%` in their names exist.
+/// SAFETY RULE: one of two clients may write `my locks.db` and the other `my%20locks.db`. With a
+/// store each, both would get the same lock. No name is decoded, because stores with a `%` in their
+/// names exist.
 fn differently_encoded_name(path: &Path) -> Option<OsString> {
     let decoded = |name: &OsStr| percent_decode(name.as_encoded_bytes()).collect::<Vec<u8>>();
     let own = decoded(path.file_name()?);
-    let names = fs::read_dir(path.parent()?).ok()?.filter_map(|entry| Some(entry.ok()?.file_name()));
+    let names = fs::read_dir(path.parent()?)
+        .ok()?
+        .filter_map(|entry| Some(entry.ok()?.file_name()));
     // Another process may have created this very file meanwhile.
-    names.into_iter().find(|name| Some(&**name) != path.file_name() && decoded(name) == own)
+    names
+        .into_iter()
+        .find(|name| Some(&**name) != path.file_name() && decoded(name) == own)
 }
 
-/// Refuses a symbolic or hard link, because it could lead SQLite to write into another program's file.
+/// Refuses a symbolic or hard link, because it could lead SQLite to write into another program's
+/// file.
 fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> {
     let kind = found.file_type();
     let reason = if kind.is_symlink() {
@@ -154,13 +169,20 @@ fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> 
 }
 
 fn cannot_open(file: &Path, reason: &str) -> NodeFault {
-    unusable("CANTOPEN", format!("{} cannot be opened: {reason}", file.display()))
+    unusable(
+        "CANTOPEN",
+        format!("{} cannot be opened: {reason}", file.display()),
+    )
 }
 
 fn cannot_create(file: &Path, error: io::Error) -> NodeFault {
-    fault(error, |error| format!("{} cannot be created: {error}", file.display()))
+    fault(error, |error| {
+        format!("{} cannot be created: {error}", file.display())
+    })
 }
 
 fn cannot_set_mode(file: &Path, error: io::Error) -> NodeFault {
-    fault(error, |error| format!("the mode of {} cannot be set: {error}", file.display()))
+    fault(error, |error| {
+        format!("the mode of {} cannot be set: {error}", file.display())
+    })
 }

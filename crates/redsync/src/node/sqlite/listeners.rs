@@ -23,15 +23,19 @@ impl Listeners {
         self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 
-    /// True if the client's listener was registered here and is gone. Nothing is known of clients of other
-    /// nodes.
+    /// True if the client's listener was registered here and is gone. Nothing is known of clients
+    /// of other nodes.
     pub(super) fn is_gone(&self, client: &str) -> bool {
         self.0.lock().get(client).is_some_and(is_gone)
     }
 
     pub(super) fn gone(&self) -> Vec<ClientId> {
         let listeners = self.0.lock();
-        listeners.iter().filter(|(_, listener)| is_gone(listener)).map(|(client, _)| client.clone()).collect()
+        listeners
+            .iter()
+            .filter(|(_, listener)| is_gone(listener))
+            .map(|(client, _)| client.clone())
+            .collect()
     }
 
     pub(super) fn forget(&self, client: &ClientId) {

@@ -11,18 +11,29 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
     let url = &*url::read(text)?;
     let refuse = |reason| Err(InvalidUrl::new(url, reason));
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let rest = if scheme.eq_ignore_ascii_case("sqlite") { rest } else { "" };
-    let (path, parameters) = rest.split_once('?').map_or((rest, None), |(path, rest)| (path, Some(rest)));
+    let rest = if scheme.eq_ignore_ascii_case("sqlite") {
+        rest
+    } else {
+        ""
+    };
+    let (path, parameters) = rest
+        .split_once('?')
+        .map_or((rest, None), |(path, rest)| (path, Some(rest)));
     let Some(path) = sys::path_in_url(path) else {
         return Err(InvalidUrl::new(
             url,
-            format!("write sqlite:// and an absolute path: sqlite://{}", sys::EXAMPLE_PATH),
+            format!(
+                "write sqlite:// and an absolute path: sqlite://{}",
+                sys::EXAMPLE_PATH
+            ),
         ));
     };
     if has_password(path) && !Path::new(path).exists() {
         return refuse("a file takes no password");
     }
-    let Some(parameters) = parameters else { return Ok((path.into(), None)) };
+    let Some(parameters) = parameters else {
+        return Ok((path.into(), None));
+    };
     let Some(mode) = parameters.strip_prefix("mode=") else {
         return refuse("the only parameter of sqlite:// is mode, as in ?mode=0660");
     };
@@ -44,7 +55,8 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
 pub(super) struct Location {
     pub(super) path: PathBuf,
     pub(super) access: Access,
-    /// True for the store of all users of this machine. The node creates and checks its directory too.
+    /// True for the store of all users of this machine. The node creates and checks its directory
+    /// too.
     pub(super) is_machine_wide: bool,
 }
 

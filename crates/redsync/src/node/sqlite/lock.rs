@@ -1,7 +1,8 @@
 //! Loads a [`Lock`] from the file, and saves what a step has changed.
 //!
-//! A push is stored in a column of the waiter's row, which the waiter's process polls. So a step writes only
-//! the rows that it has changed: another reader's row may hold a push that its process has not seen yet.
+//! A push is stored in a column of the waiter's row, which the waiter's process polls. So a step
+//! writes only the rows that it has changed: another reader's row may hold a push that its process
+//! has not seen yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::protocol::{Fence, Instant, LockName, Token};
 pub(super) type FileStep<'a, 'q> = Step<'a, TokenText, FileQueue<'q>>;
 
 impl Change<'_> {
-    /// Runs one request on one name. If the request is `about` one token, only the readers that it can affect
-    /// are loaded.
+    /// Runs one request on one name. If the request is `about` one token, only the readers that it
+    /// can affect are loaded.
     pub(super) fn step<T>(
         &self,
         name: &LockName,
@@ -26,7 +27,13 @@ impl Change<'_> {
         request: impl FnOnce(&mut FileStep<'_, '_>) -> rusqlite::Result<T>,
     ) -> rusqlite::Result<T> {
         let (name, wall_micros) = (name.as_str(), self.clock.wall_micros());
-        let (former, now) = load(&self.transaction, name, about, || instant(self.now), wall_micros)?;
+        let (former, now) = load(
+            &self.transaction,
+            name,
+            about,
+            || instant(self.now),
+            wall_micros,
+        )?;
         let (mut lock, mut queue) = (former.clone(), FileQueue { change: self, name });
         let listens = |client: &String| !self.listeners.is_gone(client);
         let mut step = Step::new(&mut lock, &mut queue, &listens, now, wall_micros);
@@ -35,16 +42,31 @@ impl Change<'_> {
         Ok(answer)
     }
 
-    fn save(&self, name: &str, former: &Lock<TokenText>, step: &FileStep<'_, '_>) -> rusqlite::Result<()> {
+    fn save(
+        &self,
+        name: &str,
+        former: &Lock<TokenText>,
+        step: &FileStep<'_, '_>,
+    ) -> rusqlite::Result<()> {
         let (lock, mut grants) = (&*step.lock, BTreeMap::new());
         for ((token, waiter), push) in &step.pushes {
             match push {
-                Push::Granted(fence) => _ = grants.insert(token, (Some(waiter.round.as_u32()), *fence)),
+                Push::Granted(fence) => {
+                    _ = grants.insert(token, (Some(waiter.round.as_u32()), *fence))
+                }
                 Push::Freed => _ = self.execute(SET_FREED, (name, &token.0, self.now))?,
             }
         }
         let write = |statement, token: &str, end, (round, fence): (Option<u32>, Option<Fence>)| {
-            let row = (name, token, self.now, nanos(end), &self.boot, round, fence.map(Fence::as_i64));
+            let row = (
+                name,
+                token,
+                self.now,
+                nanos(end),
+                &self.boot,
+                round,
+                fence.map(Fence::as_i64),
+            );
             self.execute(statement, row).map(drop)
         };
         let write_if_changed = |statement, token: &TokenText, end| match grants.get(token) {
@@ -54,23 +76,42 @@ impl Change<'_> {
 
         match &lock.lease {
             None => _ = self.execute("DELETE FROM redsync_leases WHERE name = ?1", [name])?,
-            Some(Lease { token: Some(token), end }) => write_if_changed(WRITE_LEASE, token, *end)?,
+            Some(Lease {
+                token: Some(token),
+                end,
+            }) => write_if_changed(WRITE_LEASE, token, *end)?,
             Some(_) if lock.lease == former.lease && lock.have_counted == former.have_counted => {}
             Some(shared) => {
                 // Any fence in this row means that a reader has already raised the counter.
-                let fence = lock.have_counted.then(|| lock.fence().unwrap_or(Fence::MAX));
+                let fence = lock
+                    .have_counted
+                    .then(|| lock.fence().unwrap_or(Fence::MAX));
                 write(WRITE_LEASE, Token::READERS, shared.end, (None, fence))?;
             }
         }
 
         if lock.readers != former.readers {
-            // Readers that have crashed leave their rows behind. No row of a former lease counts for a new
-            // one.
-            let over = if former.readers.is_empty() { i64::MAX } else { self.now };
-            self.execute("DELETE FROM redsync_readers WHERE name = ?1 AND ends <= ?2", (name, over))?;
+            // Readers that have crashed leave their rows behind. No row of a former lease counts
+            // for a new one.
+            let over = if former.readers.is_empty() {
+                i64::MAX
+            } else {
+                self.now
+            };
+            self.execute(
+                "DELETE FROM redsync_readers WHERE name = ?1 AND ends <= ?2",
+                (name, over),
+            )?;
         }
-        for token in former.readers.keys().filter(|token| !lock.readers.contains_key(token)) {
-            self.execute("DELETE FROM redsync_readers WHERE name = ?1 AND token = ?2", (name, &token.0))?;
+        for token in former
+            .readers
+            .keys()
+            .filter(|token| !lock.readers.contains_key(token))
+        {
+            self.execute(
+                "DELETE FROM redsync_readers WHERE name = ?1 AND token = ?2",
+                (name, &token.0),
+            )?;
         }
         for (token, end) in &lock.readers {
             write_if_changed(WRITE_READER, token, *end)?;
@@ -79,7 +120,10 @@ impl Change<'_> {
         if let Some(counter) = lock.counter.filter(|_| lock.counter != former.counter) {
             let retention = counter.kept_until.saturating_since(step.now);
             let kept_until = micros(u128::from(step.wall_micros) + retention.as_micros());
-            self.execute(WRITE_COUNTER, (name, lock.fence().map_or(SPENT, Fence::as_i64), kept_until))?;
+            self.execute(
+                WRITE_COUNTER,
+                (name, lock.fence().map_or(SPENT, Fence::as_i64), kept_until),
+            )?;
         }
         Ok(())
     }
@@ -109,7 +153,11 @@ pub(super) fn load(
         .query_row((name, micros(wall_micros)), |row| {
             let fence = fence(row.get(0)?);
             let kept_until = now + Duration::from_micros(row.get::<_, i64>(1)?.unsigned_abs());
-            Ok(Counter { fence: fence.unwrap_or(Fence::MAX), is_spent: fence.is_none(), kept_until })
+            Ok(Counter {
+                fence: fence.unwrap_or(Fence::MAX),
+                is_spent: fence.is_none(),
+                kept_until,
+            })
         })
         .optional()?;
     Ok((lock, now))
@@ -133,14 +181,17 @@ pub(super) fn load_lease(
     {
         let token = (token != Token::READERS).then_some(TokenText(token));
         lock.have_counted = token.is_none() && fence.is_some();
-        lock.lease = Some(Lease { token, end: instant(ends) });
+        lock.lease = Some(Lease {
+            token,
+            end: instant(ends),
+        });
     }
     Ok((lock, now))
 }
 
-/// Selects all readers if `?3` is null. Otherwise selects the reader `?3`, the readers that are also in the
-/// queue, which a hand-over may reach, and the other reader whose lease ends last, which determines the end
-/// of the shared lease.
+/// Selects all readers if `?3` is null. Otherwise selects the reader `?3`, the readers that are
+/// also in the queue, which a hand-over may reach, and the other reader whose lease ends last,
+/// which determines the end of the shared lease.
 const READERS: &str = "SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2 AND ?3 IS NULL
     UNION ALL SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2
         AND token IN (SELECT ?3 UNION ALL SELECT token FROM redsync_line WHERE name = ?1)

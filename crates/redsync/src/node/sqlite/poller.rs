@@ -1,9 +1,9 @@
-//! Delivers pushes to this process's waiters by polling the file, because SQLite cannot notify other
-//! processes.
+//! Delivers pushes to this process's waiters by polling the file, because SQLite cannot notify
+//! other processes.
 //!
-//! While there are waiters, the poller reads SQLite's change counter. If the file has changed, it reads the
-//! hand-overs and releases since the last poll, and calls the listeners. The interval backs off from 1 ms
-//! while no queue moves.
+//! While there are waiters, the poller reads SQLite's change counter. If the file has changed, it
+//! reads the hand-overs and releases since the last poll, and calls the listeners. The interval
+//! backs off from 1 ms while no queue moves.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -68,7 +68,13 @@ impl Poller {
     }
 
     /// Records the results for `places`. A waiter that was answered `Granted` gets no push.
-    pub(super) fn entered(&mut self, client: &ClientId, places: &[Place], placed: &[Placed], opening: u64) {
+    pub(super) fn entered(
+        &mut self,
+        client: &ClientId,
+        places: &[Place],
+        placed: &[Placed],
+        opening: u64,
+    ) {
         let now = self.clock.now();
         self.opening.get_or_insert(opening);
         for (place, placed) in places.iter().zip(placed) {
@@ -78,7 +84,13 @@ impl Poller {
                 Placed::Granted(_) => _ = self.waiters.remove(&key),
                 Placed::Queued(_) => {
                     let deadline = now + claim.expiry.as_duration();
-                    let former = self.waiters.insert(key, Waiter { client: client.clone(), deadline });
+                    let former = self.waiters.insert(
+                        key,
+                        Waiter {
+                            client: client.clone(),
+                            deadline,
+                        },
+                    );
                     if former.is_none() {
                         self.moved = now;
                         self.interval = MIN_INTERVAL;
@@ -95,8 +107,8 @@ impl Poller {
         self.has_changed_file = true;
     }
 
-    /// Polls the file if a poll is due or this node has changed it, and notifies waiters. No transaction may
-    /// be under way.
+    /// Polls the file if a poll is due or this node has changed it, and notifies waiters. No
+    /// transaction may be under way.
     pub(super) fn poll(&mut self, store: &mut Store) {
         let now = self.clock.now();
         if self.waiters.is_empty() || !self.has_changed_file && now < self.due {
@@ -110,14 +122,18 @@ impl Poller {
                 self.interval = MIN_INTERVAL;
                 self.due = now + self.interval;
             }
-            Ok(false) if now.saturating_since(self.moved) > IDLE_AFTER => self.interval = IDLE_INTERVAL,
+            Ok(false) if now.saturating_since(self.moved) > IDLE_AFTER => {
+                self.interval = IDLE_INTERVAL
+            }
             Ok(false) => self.interval = (self.interval * 2).min(MAX_INTERVAL),
             Err(_) => self.due = now + IDLE_INTERVAL,
         }
         if now.saturating_since(self.swept) > SWEEP_INTERVAL {
             self.swept = now;
-            // A lease may be granted just before the waiter's deadline. Its push must still be delivered.
-            self.waiters.retain(|_, waiter| now.saturating_since(waiter.deadline) < SWEEP_INTERVAL);
+            // A lease may be granted just before the waiter's deadline. Its push must still be
+            // delivered.
+            self.waiters
+                .retain(|_, waiter| now.saturating_since(waiter.deadline) < SWEEP_INTERVAL);
         }
     }
 
@@ -128,8 +144,8 @@ impl Poller {
         let _ = store.leave(&keys);
     }
 
-    /// Notifies waiters of what happened since the last poll. Returns true if a queue has moved. Renewed
-    /// queue entries and locks without waiters change the file too, but do not count.
+    /// Notifies waiters of what happened since the last poll. Returns true if a queue has moved.
+    /// Renewed queue entries and locks without waiters change the file too, but do not count.
     fn notify(&mut self, store: &mut Store) -> Result<bool, NodeFault> {
         let version = store.version()?;
         if self.version == Some(version) && !self.has_changed_file {
@@ -138,29 +154,38 @@ impl Poller {
         let (grants, last_grant) = store.handed_over(self.last_grant)?;
         let (freed, last_freed) = store.freed(self.last_freed)?;
         // Another file has replaced this one. It has no waiters yet.
-        let is_another_file = self.opening.is_some_and(|former| former != version.openings);
+        let is_another_file = self
+            .opening
+            .is_some_and(|former| former != version.openings);
         let has_moved = is_another_file || !grants.is_empty() || !freed.is_empty();
         (self.version, self.opening) = (Some(version), Some(version.openings));
         self.has_changed_file = false;
         (self.last_grant, self.last_freed) = (last_grant, last_freed);
         for grant in grants {
-            // Removing the waiter prevents a second push, and one to a waiter that was answered `Granted` and
-            // may have released since.
-            if let Some(waiter) = self.waiters.remove(&(grant.name.clone(), grant.token.clone()))
+            // Removing the waiter prevents a second push, and one to a waiter that was answered
+            // `Granted` and may have released since.
+            if let Some(waiter) = self
+                .waiters
+                .remove(&(grant.name.clone(), grant.token.clone()))
                 && let Some(listener) = self.listeners.of(&waiter.client)
             {
                 listener.granted(grant);
             }
         }
         for key in freed {
-            if let Some(listener) =
-                self.waiters.get(&key).and_then(|waiting| self.listeners.of(&waiting.client))
+            if let Some(listener) = self
+                .waiters
+                .get(&key)
+                .and_then(|waiting| self.listeners.of(&waiting.client))
             {
                 listener.freed(key.0);
             }
         }
         if is_another_file {
-            self.listeners.all().iter().for_each(|listener| listener.interrupted());
+            self.listeners
+                .all()
+                .iter()
+                .for_each(|listener| listener.interrupted());
         }
         Ok(has_moved)
     }
@@ -171,19 +196,24 @@ impl Poller {
         if gone.is_empty() {
             return;
         }
-        let keys = self.waiters.iter().filter(|(_, waiter)| gone.contains(&waiter.client));
+        let keys = self
+            .waiters
+            .iter()
+            .filter(|(_, waiter)| gone.contains(&waiter.client));
         let keys: Vec<_> = keys.map(|(key, _)| key.clone()).collect();
         if store.leave(&keys).is_err() {
             // The next poll tries again.
             return;
         }
-        self.waiters.retain(|_, waiter| !gone.contains(&waiter.client));
+        self.waiters
+            .retain(|_, waiter| !gone.contains(&waiter.client));
         gone.iter().for_each(|client| self.listeners.forget(client));
         self.has_changed_file = true;
     }
 }
 
-/// The interval between polls. It starts at the minimum when a queue moves, and doubles up to the maximum.
+/// The interval between polls. It starts at the minimum when a queue moves, and doubles up to the
+/// maximum.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_INTERVAL: Duration = Duration::from_millis(10);
 

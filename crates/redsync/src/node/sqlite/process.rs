@@ -6,18 +6,22 @@ use crate::sys;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Process {
     pub(super) pid: i64,
-    /// The PID namespace, because each container numbers its own processes. `None` if the system does not
-    /// show it. Then other processes never consider this one ended.
+    /// The PID namespace, because each container numbers its own processes. `None` if the system
+    /// does not show it. Then other processes never consider this one ended.
     pub(super) namespace: Option<i64>,
-    /// The start time by the kernel's count, because the kernel reuses PIDs. `None` if the system does not
-    /// show it.
+    /// The start time by the kernel's count, because the kernel reuses PIDs. `None` if the system
+    /// does not show it.
     pub(super) begun: Option<i64>,
 }
 
 impl Process {
     pub(super) fn this() -> Self {
         let pid = i64::from(std::process::id());
-        Self { pid, namespace: sys::pid_namespace(), begun: sys::start_of_this_process() }
+        Self {
+            pid,
+            namespace: sys::pid_namespace(),
+            begun: sys::start_of_this_process(),
+        }
     }
 
     /// True if the process has certainly ended, as far as `observer` can see. False if in doubt.
@@ -25,8 +29,8 @@ impl Process {
         if self == observer || self.namespace.is_none() || self.namespace != observer.namespace {
             return false;
         }
-        // If the observer cannot read its own start time, its `/proc` may belong to another namespace. So
-        // start times are not compared.
+        // If the observer cannot read its own start time, its `/proc` may belong to another
+        // namespace. So start times are not compared.
         sys::has_ended(self.pid, observer.begun.and(self.begun))
     }
 }
@@ -38,7 +42,10 @@ mod tests {
     #[test]
     fn a_process_is_gone_if_another_one_has_its_pid() {
         let this = Process::this();
-        let former = Process { begun: this.begun.map(|begun| begun - 1), ..this };
+        let former = Process {
+            begun: this.begun.map(|begun| begun - 1),
+            ..this
+        };
         assert_eq!(former.is_gone(this), this.begun.is_some());
         assert!(!this.is_gone(this));
     }
@@ -46,9 +53,24 @@ mod tests {
     #[test]
     fn processes_of_other_namespaces_are_not_judged() {
         let (this, nobody) = (Process::this(), i64::from(i32::MAX));
-        let gone = Process { pid: nobody, ..this };
+        let gone = Process {
+            pid: nobody,
+            ..this
+        };
         assert_eq!(gone.is_gone(this), this.namespace.is_some());
-        assert!(!Process { namespace: this.namespace.map(|inode| inode + 1), ..gone }.is_gone(this));
-        assert!(!Process { namespace: None, ..gone }.is_gone(this));
+        assert!(
+            !Process {
+                namespace: this.namespace.map(|inode| inode + 1),
+                ..gone
+            }
+            .is_gone(this)
+        );
+        assert!(
+            !Process {
+                namespace: None,
+                ..gone
+            }
+            .is_gone(this)
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The node's requests, run on the file. Each request that writes applies one step of the protocol's node
-//! rules in one transaction. The others only read, which blocks no other process.
+//! The node's requests, run on the file. Each request that writes applies one step of the
+//! protocol's node rules in one transaction. The others only read, which blocks no other process.
 
 use std::sync::Arc;
 
@@ -10,16 +10,22 @@ use super::run_records::is_record;
 use super::store::Store;
 use crate::node::place::{acquired, no_places};
 use crate::node::{
-    Acquired, Claim, ClientId, Entered, Extended, Grant, IfFree, Look, NodeFault, Place, Released, Succession,
+    Acquired, Claim, ClientId, Entered, Extended, Grant, IfFree, Look, NodeFault, Place, Released,
+    Succession,
 };
 use crate::protocol::{LockName, Round, Token};
 
 impl Store {
     pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let (name, token, claim, clock) =
-            (&claim.name, &claim.token, claim.unnamed(), Arc::clone(&self.clock));
+        let (name, token, claim, clock) = (
+            &claim.name,
+            &claim.token,
+            claim.unnamed(),
+            Arc::clone(&self.clock),
+        );
         // Reading blocks no other process. So clients that poll do not delay the holder's release.
-        let (lock, now) = self.read(|connection| load_lease(connection, name.as_str(), || clock.now()))?;
+        let (lock, now) =
+            self.read(|connection| load_lease(connection, name.as_str(), || clock.now()))?;
         if let Some(holder) = lock.holder(now)
             && !lock.is_held_by(&claim.token)
             && !lock.is_free_for(&claim.token)
@@ -27,7 +33,9 @@ impl Store {
             return Ok(Acquired::Taken(holder));
         }
         self.reserve_space()?;
-        let step = |store: &mut Self| acquired(store.step(name, Some(token), |step| step.acquire(&claim))?);
+        let step = |store: &mut Self| {
+            acquired(store.step(name, Some(token), |step| step.acquire(&claim))?)
+        };
         if !is_record(name) {
             return step(self);
         }
@@ -39,22 +47,44 @@ impl Store {
     }
 
     pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
-        self.step(&claim.name, Some(&claim.token), |step| Ok(step.extend(&claim.unnamed(), if_free)))
+        self.step(&claim.name, Some(&claim.token), |step| {
+            Ok(step.extend(&claim.unnamed(), if_free))
+        })
     }
 
-    pub(super) fn enter(&mut self, client: &ClientId, places: &[Place]) -> Result<Entered, NodeFault> {
+    pub(super) fn enter(
+        &mut self,
+        client: &ClientId,
+        places: &[Place],
+    ) -> Result<Entered, NodeFault> {
         let name = &places.first().ok_or_else(no_places)?.claim.name;
-        let about = if let [only] = places { Some(&only.claim.token) } else { None };
+        let about = if let [only] = places {
+            Some(&only.claim.token)
+        } else {
+            None
+        };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
         self.reserve_space()?;
-        self.step(name, about, |step| Ok(Entered::after(step.enter(&client.to_string(), &places)?, step)))
+        self.step(name, about, |step| {
+            Ok(Entered::after(
+                step.enter(&client.to_string(), &places)?,
+                step,
+            ))
+        })
     }
 
-    pub(super) fn yield_lease(&mut self, client: &ClientId, place: &Place) -> Result<Entered, NodeFault> {
+    pub(super) fn yield_lease(
+        &mut self,
+        client: &ClientId,
+        place: &Place,
+    ) -> Result<Entered, NodeFault> {
         let (name, about, place) = (&place.claim.name, Some(&place.claim.token), place.unnamed());
         self.reserve_space()?;
         self.step(name, about, |step| {
-            Ok(Entered::after(step.yield_lease(&client.to_string(), &place)?, step))
+            Ok(Entered::after(
+                step.yield_lease(&client.to_string(), &place)?,
+                step,
+            ))
         })
     }
 
@@ -64,7 +94,9 @@ impl Store {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        self.step(name, Some(token), |step| step.release(&token.clone().into(), succession))
+        self.step(name, Some(token), |step| {
+            step.release(&token.clone().into(), succession)
+        })
     }
 
     /// Releases these tokens and removes their queue entries, in one transaction.
@@ -85,9 +117,16 @@ impl Store {
     pub(super) fn inspect(&mut self, name: &LockName) -> Result<Look, NodeFault> {
         let clock = Arc::clone(&self.clock);
         self.read(|connection| {
-            // The transaction gives all queries the same view of the file. It has nothing to commit.
+            // The transaction gives all queries the same view of the file. It has nothing to
+            // commit.
             let view = connection.unchecked_transaction()?;
-            let (lock, now) = load(&view, name.as_str(), None, || clock.now(), clock.wall_micros())?;
+            let (lock, now) = load(
+                &view,
+                name.as_str(),
+                None,
+                || clock.now(),
+                clock.wall_micros(),
+            )?;
             let (queue, waiting) = (shown(&view, name.as_str())?, length(&view, name.as_str())?);
             Ok(Look::of(&lock, queue, waiting, now).at(clock.wall_micros()))
         })
@@ -117,7 +156,8 @@ impl Store {
         })
     }
 
-    /// Returns the waiters that were notified of a free name after `since`, and the time of the last one.
+    /// Returns the waiters that were notified of a free name after `since`, and the time of the
+    /// last one.
     pub(super) fn freed(&mut self, since: i64) -> Result<(Vec<(LockName, Token)>, i64), NodeFault> {
         self.read(|connection| {
             let mut statement = connection.prepare_cached(
@@ -143,7 +183,8 @@ impl Store {
     }
 }
 
-/// Reads the name and the token at the beginning of a row. `None` if this library did not write them.
+/// Reads the name and the token at the beginning of a row. `None` if this library did not write
+/// them.
 fn name_and_token(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(LockName, Token)>> {
     let (name, token): (String, String) = (row.get(0)?, row.get(1)?);
     Ok(LockName::new(name).ok().zip(Token::from_text(token).ok()))

@@ -1,40 +1,50 @@
 //! Reserves disk space for renewals.
 //!
-//! A renewal appends pages to the log (`-wal`). SQLite copies them to the database later. Neither file can
-//! grow on a full disk. So before a grant, the log has `wal::RESERVED_BYTES` bytes on disk, and the database
-//! has free pages on disk. When the log reaches its end on a full disk, it is copied to the database and
-//! overwritten from the start.
+//! A renewal appends pages to the log (`-wal`). SQLite copies them to the database later. Neither
+//! file can grow on a full disk. So before a grant, the log has `wal::RESERVED_BYTES` bytes on
+//! disk, and the database has free pages on disk. When the log reaches its end on a full disk, it
+//! is copied to the database and overwritten from the start.
 //!
-//! This reserves nothing on file systems with copy-on-write (btrfs, ZFS), or without `fallocate`. If blocks
-//! are smaller than 4 KiB, it does not reserve all of `-shm`.
+//! This reserves nothing on file systems with copy-on-write (btrfs, ZFS), or without `fallocate`.
+//! If blocks are smaller than 4 KiB, it does not reserve all of `-shm`.
 
 use super::store::Store;
 use crate::node::NodeFault;
 
-/// The smallest number of free pages, and the size of the text that is written and deleted to get more.
+/// The smallest number of free pages, and the size of the text that is written and deleted to get
+/// more.
 const MIN_FREE_PAGES: i64 = 16;
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
-    /// Ensures that leases can be renewed on a full disk. Very cheap if the space is already reserved.
+    /// Ensures that leases can be renewed on a full disk. Very cheap if the space is already
+    /// reserved.
     pub(super) fn reserve_space(&mut self) -> Result<(), NodeFault> {
         let free: i64 = self.read(|connection| {
-            connection.prepare_cached("PRAGMA freelist_count")?.query_row([], |row| row.get(0))
+            connection
+                .prepare_cached("PRAGMA freelist_count")?
+                .query_row([], |row| row.get(0))
         })?;
         if free >= MIN_FREE_PAGES && self.has_reserved_space() {
             return Ok(());
         }
         self.reserve_log()?;
         if free < MIN_FREE_PAGES {
-            // A page is on disk only after it was written. So the pages are filled, copied to the database,
-            // and freed.
+            // A page is on disk only after it was written. So the pages are filled, copied to the
+            // database, and freed.
             self.change(|change| {
                 let fill = "INSERT OR REPLACE INTO redsync_meta VALUES ('room', ?1)";
-                change.transaction.execute(fill, [" ".repeat(FILLER_BYTES)]).map(drop)
+                change
+                    .transaction
+                    .execute(fill, [" ".repeat(FILLER_BYTES)])
+                    .map(drop)
             })?;
             self.copy_log("PASSIVE")?;
             self.change(|change| {
-                change.transaction.execute("DELETE FROM redsync_meta WHERE key = 'room'", []).map(drop)
+                change
+                    .transaction
+                    .execute("DELETE FROM redsync_meta WHERE key = 'room'", [])
+                    .map(drop)
             })?;
         } else if !self.is_on_disk()? {
             self.copy_log("PASSIVE")?;
@@ -43,11 +53,12 @@ impl Store {
         Ok(())
     }
 
-    /// True if the database file contains all of its pages. Pages that are only in the log would have to be
-    /// appended to it.
+    /// True if the database file contains all of its pages. Pages that are only in the log would
+    /// have to be appended to it.
     fn is_on_disk(&mut self) -> Result<bool, NodeFault> {
         let needed: i64 = self.read(|connection| {
-            let value = |pragma| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
+            let value =
+                |pragma| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
             Ok(value("page_count")? * value("page_size")?)
         })?;
         Ok(std::fs::metadata(self.file()).is_ok_and(|file| file.len() >= needed.cast_unsigned()))
@@ -55,11 +66,13 @@ impl Store {
 
     fn reserve_log(&mut self) -> Result<(), NodeFault> {
         let log = super::files::beside(self.file(), "-wal");
-        // SQLite ignores what follows the last change in the log. Its locks are on the other two files, so
-        // closing this one drops none.
+        // SQLite ignores what follows the last change in the log. Its locks are on the other two
+        // files, so closing this one drops none.
         crate::sys::reserve(&log, super::wal::RESERVED_BYTES).map_err(|error| {
             super::faults::fault(error, |error| match error.kind() {
-                std::io::ErrorKind::StorageFull => format!("the disk that {} is on is full", log.display()),
+                std::io::ErrorKind::StorageFull => {
+                    format!("the disk that {} is on is full", log.display())
+                }
                 _ => format!("{} cannot be extended: {error}", log.display()),
             })
         })

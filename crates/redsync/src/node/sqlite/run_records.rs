@@ -1,7 +1,7 @@
 //! Keeps the run records of jobs through a reboot, which ends all other leases.
 //!
-//! A record stays an ordinary row, so that older versions read and remove it. If one of them is the first to
-//! open the file after a reboot, it removes the records with the locks.
+//! A record stays an ordinary row, so that older versions read and remove it. If one of them is the
+//! first to open the file after a reboot, it removes the records with the locks.
 
 use rusqlite::Connection;
 
@@ -16,14 +16,17 @@ pub(super) fn is_record(name: &LockName) -> bool {
 pub(super) struct Records {
     /// The name and the token of each, and when it was granted and ends on the clock of its boot.
     rows: Vec<(String, String, i64, i64)>,
-    /// The time of day at which that boot began. Versions that do not store this lose their records.
+    /// The time of day at which that boot began. Versions that do not store this lose their
+    /// records.
     began: Option<i64>,
 }
 
 impl Records {
     pub(super) fn read(transaction: &Connection) -> rusqlite::Result<Self> {
         let mut rows: Vec<(String, String, i64, i64)> = transaction
-            .prepare("SELECT name, token, granted, ends FROM redsync_leases WHERE instr(name, ?1) > 0")?
+            .prepare(
+                "SELECT name, token, granted, ends FROM redsync_leases WHERE instr(name, ?1) > 0",
+            )?
             .query_map([Period::INFIX], |row| row.try_into())?
             .collect::<rusqlite::Result<_>>()?;
         rows.retain(|(name, token, ..)| {
@@ -32,11 +35,13 @@ impl Records {
         });
         Ok(Self {
             rows,
-            began: transaction.query_row("SELECT max(began) FROM redsync_boots", [], |row| row.get(0))?,
+            began: transaction
+                .query_row("SELECT max(began) FROM redsync_boots", [], |row| row.get(0))?,
         })
     }
 
-    /// Writes the records that were removed again, for the boot `id`, which `began` at that time of day.
+    /// Writes the records that were removed again, for the boot `id`, which `began` at that time of
+    /// day.
     pub(super) fn restore(
         self,
         transaction: &Connection,
@@ -44,11 +49,15 @@ impl Records {
         now: i64,
         began: i64,
     ) -> rusqlite::Result<()> {
-        let Some(former) = self.began else { return Ok(()) };
+        let Some(former) = self.began else {
+            return Ok(());
+        };
         let shift = former.saturating_sub(began).saturating_mul(1_000);
         for (name, token, granted, ends) in self.rows {
             // A machine without a battery may start with its clock far behind.
-            let ends = ends.saturating_add(shift).min(now.saturating_add(ends.saturating_sub(granted)));
+            let ends = ends
+                .saturating_add(shift)
+                .min(now.saturating_add(ends.saturating_sub(granted)));
             transaction.execute(
                 "INSERT OR IGNORE INTO redsync_leases (name, token, granted, ends, boot)
                  SELECT ?1, ?2, 0, ?3, ?4 WHERE ?3 > 0",

@@ -2,14 +2,15 @@
 //!
 //! # Changing them
 //!
-//! Old and new versions of redsync use one file at the same time. Each refuses a file whose format is above
-//! its own, so **the format stays 4 for ever**. A new table goes into [`ADDITIONS`]. So does a new column,
-//! which must be nullable or have a default; add it only if `pragma_table_info` lacks it. Older versions
-//! neither fill nor read them, and delete rows as they always did.
+//! Old and new versions of redsync use one file at the same time. Each refuses a file whose format
+//! is above its own, so **the format stays 4 for ever**. A new table goes into [`ADDITIONS`]. So
+//! does a new column, which must be nullable or have a default; add it only if `pragma_table_info`
+//! lacks it. Older versions neither fill nor read them, and delete rows as they always did.
 //!
-//! Do not make a change that would let older versions grant a lease wrongly. If a change ever makes the file
-//! unreadable for versions that know format 4, set the row `readable_from` in `redsync_meta` to the first
-//! format that a program must know. The first release (format 4) ignores this row.
+//! Do not make a change that would let older versions grant a lease wrongly. If a change ever makes
+//! the file unreadable for versions that know format 4, set the row `readable_from` in
+//! `redsync_meta` to the first format that a program must know. The first release (format 4)
+//! ignores this row.
 
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
@@ -22,11 +23,15 @@ use crate::sys::Boot;
 /// The format that this redsync reads and writes. It never rises.
 pub(super) const VERSION: i64 = 4;
 
-/// Brings the file to [`VERSION`] and keeps its leases. Returns the format that a program must know to use
-/// the file. If that is newer than [`VERSION`], the file stays unchanged.
+/// Brings the file to [`VERSION`] and keeps its leases. Returns the format that a program must know
+/// to use the file. If that is newer than [`VERSION`], the file stays unchanged.
 ///
 /// Also removes expired rows, and those of former boots. Elsewhere, queries skip expired ones.
-pub(super) fn prepare(connection: &mut Connection, boot: &Boot, clock: &dyn Clock) -> rusqlite::Result<i64> {
+pub(super) fn prepare(
+    connection: &mut Connection,
+    boot: &Boot,
+    clock: &dyn Clock,
+) -> rusqlite::Result<i64> {
     let newer = readable_from(connection)?;
     if newer > VERSION || newer == VERSION && is_up_to_date(connection, boot, clock)? {
         return Ok(newer);
@@ -41,7 +46,8 @@ pub(super) fn prepare(connection: &mut Connection, boot: &Boot, clock: &dyn Cloc
     }
     if present <= VERSION {
         transaction.execute_batch(ADDITIONS)?;
-        // Read here, because others may have taken locks while this process waited for the transaction.
+        // Read here, because others may have taken locks while this process waited for the
+        // transaction.
         let now = now_nanos(clock);
         let (records, began) = (Records::read(&transaction)?, began(clock));
         boot.register(&transaction, now, began)?;
@@ -49,8 +55,10 @@ pub(super) fn prepare(connection: &mut Connection, boot: &Boot, clock: &dyn Cloc
         transaction.execute("DELETE FROM redsync_leases WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_readers WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_line WHERE deadline <= ?1", [now])?;
-        transaction
-            .execute("DELETE FROM redsync_fences WHERE kept_until <= ?1", [micros(clock.wall_micros())])?;
+        transaction.execute(
+            "DELETE FROM redsync_fences WHERE kept_until <= ?1",
+            [micros(clock.wall_micros())],
+        )?;
         transaction.commit()?;
     }
     Ok(present.max(VERSION))
@@ -68,14 +76,15 @@ pub(super) fn sweep(connection: &Connection, now: i64, wall_micros: u64) -> rusq
         ("redsync_fences", "kept_until", micros(wall_micros)),
     ] {
         let expired = format!("FROM {table} WHERE {end} <= ?1");
-        let statement = format!("DELETE {expired} AND name IN (SELECT name {expired} LIMIT {BATCH})");
+        let statement =
+            format!("DELETE {expired} AND name IN (SELECT name {expired} LIMIT {BATCH})");
         is_done &= connection.execute(&statement, [now])? < BATCH;
     }
     Ok(is_done)
 }
 
-/// Returns the first format that a program must know to use the file: the file's own, unless a row says
-/// otherwise.
+/// Returns the first format that a program must know to use the file: the file's own, unless a row
+/// says otherwise.
 fn readable_from(connection: &Connection) -> rusqlite::Result<i64> {
     let format: i64 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     let declared = connection.query_row(
@@ -91,9 +100,13 @@ fn readable_from(connection: &Connection) -> rusqlite::Result<i64> {
     }
 }
 
-/// True if there is nothing to add or to remove. That is the usual case for a process that opens the file for
-/// one lock, and reading is cheaper than a write transaction.
-fn is_up_to_date(connection: &Connection, boot: &Boot, clock: &dyn Clock) -> rusqlite::Result<bool> {
+/// True if there is nothing to add or to remove. That is the usual case for a process that opens
+/// the file for one lock, and reading is cheaper than a write transaction.
+fn is_up_to_date(
+    connection: &Connection,
+    boot: &Boot,
+    clock: &dyn Clock,
+) -> rusqlite::Result<bool> {
     let has_additions: bool = connection.query_row(
         "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'redsync_boots')",
         [],
@@ -115,10 +128,11 @@ fn is_up_to_date(connection: &Connection, boot: &Boot, clock: &dyn Clock) -> rus
     )
 }
 
-/// What versions of format 4 have added since its first release. Each statement must be harmless if the file
-/// has it already.
+/// What versions of format 4 have added since its first release. Each statement must be harmless if
+/// the file has it already.
 ///
-/// `redsync_boots` has the ids of the present boot, see `boot.rs`. `began` is in microseconds since 1970.
+/// `redsync_boots` has the ids of the present boot, see `boot.rs`. `began` is in microseconds
+/// since 1970.
 const ADDITIONS: &str = "
 CREATE TABLE IF NOT EXISTS redsync_boots (
     id TEXT PRIMARY KEY,
@@ -144,13 +158,14 @@ CREATE TABLE IF NOT EXISTS redsync_leases (
 PRAGMA user_version = 1;
 ";
 
-/// A lease has a `round` from its hand-over until its holder's next request. The waiter's process polls for
-/// such leases. A process of format 1 that still has the file open writes leases without a round.
+/// A lease has a `round` from its hand-over until its holder's next request. The waiter's process
+/// polls for such leases. A process of format 1 that still has the file open writes leases without
+/// a round.
 ///
-/// In `redsync_line`, `expiry` is in nanoseconds. `deadline` and `freed` are nanoseconds of the boot time
-/// clock. `freed` is set for the waiter that may try to acquire the free lock, to the time of that push.
-/// `namespace`, `pid` and `begun` identify the waiter's process. `redsync_lengths` holds the number of
-/// waiters, so that no query counts them.
+/// In `redsync_line`, `expiry` is in nanoseconds. `deadline` and `freed` are nanoseconds of the
+/// boot time clock. `freed` is set for the waiter that may try to acquire the free lock, to the
+/// time of that push. `namespace`, `pid` and `begun` identify the waiter's process.
+/// `redsync_lengths` holds the number of waiters, so that no query counts them.
 const LINE: &str = "
 ALTER TABLE redsync_leases ADD COLUMN round INTEGER;
 CREATE INDEX redsync_leases_handed_over ON redsync_leases (granted) WHERE round IS NOT NULL;
@@ -182,9 +197,9 @@ END;
 PRAGMA user_version = 2;
 ";
 
-/// `kept_until` is in microseconds since 1970, because counters outlive boots. In `redsync_line`, `proposal`
-/// is the proposed fence, and `retention` is in microseconds. A lease that was handed over has the waiter's
-/// fence.
+/// `kept_until` is in microseconds since 1970, because counters outlive boots. In `redsync_line`,
+/// `proposal` is the proposed fence, and `retention` is in microseconds. A lease that was handed
+/// over has the waiter's fence.
 const FENCES: &str = "
 CREATE TABLE redsync_fences (
     name TEXT PRIMARY KEY,
@@ -198,9 +213,9 @@ ALTER TABLE redsync_line ADD COLUMN retention INTEGER;
 PRAGMA user_version = 3;
 ";
 
-/// The leases of readers, each with its own end. They count while the lease in `redsync_leases` has the token
-/// `Token::READERS`. That lease has a `fence` if a reader's grant has raised the counter since the first of
-/// them got the lock. `round` and `fence` are as in `redsync_leases`.
+/// The leases of readers, each with its own end. They count while the lease in `redsync_leases` has
+/// the token `Token::READERS`. That lease has a `fence` if a reader's grant has raised the counter
+/// since the first of them got the lock. `round` and `fence` are as in `redsync_leases`.
 const READERS: &str = "
 CREATE TABLE redsync_readers (
     name TEXT NOT NULL,

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::SqliteNode;
 use crate::clock::DrivenClock;
 use crate::node::{
-    Acquired, Claim, ClientId, Entered, Grant, IfFree, Listener, Look, Node, Place, Placed, Released,
-    Succession,
+    Acquired, Claim, ClientId, Entered, Grant, IfFree, Listener, Look, Node, Place, Placed,
+    Released, Succession,
 };
 use crate::protocol::{Expiry, Fence, LockName, Proposal, Round, Ticket, Token};
 
@@ -35,7 +35,12 @@ impl Listener for Pushes {
 
 impl Pushes {
     fn grants(&self) -> Vec<(Token, Round)> {
-        self.grants.lock().unwrap().iter().map(|grant| (grant.token.clone(), grant.round)).collect()
+        self.grants
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|grant| (grant.token.clone(), grant.round))
+            .collect()
     }
 }
 
@@ -55,7 +60,11 @@ impl Peer {
         let (client, pushes) = (ClientId::random(), Arc::new(Pushes::default()));
         let listener: Weak<dyn Listener> = Arc::<Pushes>::downgrade(&pushes);
         node.listen(&client, listener);
-        Self { node, client, pushes }
+        Self {
+            node,
+            client,
+            pushes,
+        }
     }
 
     async fn enter(&self, places: &[Place]) -> Entered {
@@ -63,7 +72,10 @@ impl Peer {
     }
 
     async fn release(&self, number: u64, succession: Succession) -> Released {
-        self.node.release(&name(), &token(number), succession).await.unwrap()
+        self.node
+            .release(&name(), &token(number), succession)
+            .await
+            .unwrap()
     }
 
     async fn look(&self) -> Look {
@@ -84,18 +96,28 @@ fn token(number: u64) -> Token {
 }
 
 fn place(number: u64, ticket: u64, round: u32) -> Place {
-    let claim = Claim::new(name(), token(number), Expiry::new(Duration::from_secs(60)).unwrap());
+    let claim = Claim::new(
+        name(),
+        token(number),
+        Expiry::new(Duration::from_secs(60)).unwrap(),
+    );
     Place::new(claim, Ticket::from_micros(ticket), Round::new(round))
 }
 
 fn reader(number: u64, seconds: u64) -> Claim {
     let token = Token::from_text(format!("{number:040x}.0ms6emw7ys@reader")).unwrap();
-    Claim::new(name(), token, Expiry::new(Duration::from_secs(seconds)).unwrap())
+    Claim::new(
+        name(),
+        token,
+        Expiry::new(Duration::from_secs(seconds)).unwrap(),
+    )
 }
 
 /// Returns the queue entry with a request for a fence.
 fn fenced(mut place: Place) -> Place {
-    place.claim = place.claim.fenced(Proposal::new(Fence::MIN, Duration::from_secs(3_600)));
+    place.claim = place
+        .claim
+        .fenced(Proposal::new(Fence::MIN, Duration::from_secs(3_600)));
     place
 }
 
@@ -105,7 +127,10 @@ fn file(directory: &TempDir) -> rusqlite::Connection {
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -140,24 +165,50 @@ async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order()
     assert_eq!(others.places, [Placed::Queued(2), Placed::Queued(1)]);
     assert_eq!(others.holder.token(), token(1).as_str());
 
-    assert_eq!(ours.release(1, Succession::HandOver).await, Released::Released);
-    wait_until("the second is notified", DEADLINE, || theirs.pushes.grants().len() == 1);
+    assert_eq!(
+        ours.release(1, Succession::HandOver).await,
+        Released::Released
+    );
+    wait_until("the second is notified", DEADLINE, || {
+        theirs.pushes.grants().len() == 1
+    });
     // The second request gets no push, because its answer already contains the result.
-    assert_eq!(theirs.enter(&[place(2, 20, 9)]).await.places, [Placed::Granted(None)]);
-    assert_eq!(theirs.release(2, Succession::HandOver).await, Released::Released);
-    wait_until("the third is notified", DEADLINE, || theirs.pushes.grants().len() == 2);
+    assert_eq!(
+        theirs.enter(&[place(2, 20, 9)]).await.places,
+        [Placed::Granted(None)]
+    );
+    assert_eq!(
+        theirs.release(2, Succession::HandOver).await,
+        Released::Released
+    );
+    wait_until("the third is notified", DEADLINE, || {
+        theirs.pushes.grants().len() == 2
+    });
 
-    assert_eq!(theirs.pushes.grants(), [(token(2), Round::new(8)), (token(3), Round::new(7))]);
+    assert_eq!(
+        theirs.pushes.grants(),
+        [(token(2), Round::new(8)), (token(3), Round::new(7))]
+    );
     assert_eq!(ours.pushes.grants(), []);
 }
 
 #[tokio::test]
 async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
     let (directory, clock) = (directory(), DrivenClock::new());
-    let peer = || Peer::on(SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone()));
+    let peer = || {
+        Peer::on(SqliteNode::with_clock(
+            directory.path().join("locks.db"),
+            clock.clone(),
+        ))
+    };
     let (ours, theirs) = (peer(), peer());
-    let [leaving, staying] =
-        [2, 3].map(|number| Place::new(reader(number, 60), Ticket::from_micros(number), Round::new(7)));
+    let [leaving, staying] = [2, 3].map(|number| {
+        Place::new(
+            reader(number, 60),
+            Ticket::from_micros(number),
+            Round::new(7),
+        )
+    });
     ours.enter(&[place(1, 1, 1), leaving.clone()]).await;
     theirs.enter(std::slice::from_ref(&staying)).await;
     // After this request, their node does not read the file until a millisecond has passed.
@@ -165,12 +216,17 @@ async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
 
     for token in [token(1), leaving.claim.token] {
         clock.advance(Duration::from_micros(1));
-        ours.node.release(&name(), &token, Succession::HandOver).await.unwrap();
+        ours.node
+            .release(&name(), &token, Succession::HandOver)
+            .await
+            .unwrap();
     }
     clock.advance(Duration::from_secs(1));
 
     let expected = [(staying.claim.token, staying.round)];
-    wait_until("the other reader is notified", DEADLINE, || theirs.pushes.grants() == expected);
+    wait_until("the other reader is notified", DEADLINE, || {
+        theirs.pushes.grants() == expected
+    });
 }
 
 #[tokio::test]
@@ -178,9 +234,17 @@ async fn a_lease_with_an_invalid_token_keeps_readers_out() {
     let directory = directory();
     let peer = Peer::of(&directory);
     peer.enter(&[place(1, 10, 1)]).await;
-    file(&directory).execute("UPDATE redsync_leases SET token = ''", []).unwrap();
+    file(&directory)
+        .execute("UPDATE redsync_leases SET token = ''", [])
+        .unwrap();
 
-    let entered = peer.enter(&[Place::new(reader(2, 60), Ticket::from_micros(20), Round::new(1))]).await;
+    let entered = peer
+        .enter(&[Place::new(
+            reader(2, 60),
+            Ticket::from_micros(20),
+            Round::new(1),
+        )])
+        .await;
 
     assert_eq!(entered.places, [Placed::Queued(1)]);
 }
@@ -207,11 +271,19 @@ async fn a_yielding_token_returns_to_its_ticket() {
     let peer = Peer::of(&directory);
     peer.enter(&[place(5, 50, 1)]).await;
 
-    let alone = peer.node.yield_lease(&peer.client, &place(5, 50, 2)).await.unwrap();
+    let alone = peer
+        .node
+        .yield_lease(&peer.client, &place(5, 50, 2))
+        .await
+        .unwrap();
     assert_eq!(alone.places, [Placed::Granted(None)]);
 
     peer.enter(&[place(6, 60, 1), place(4, 40, 1)]).await;
-    let yielded = peer.node.yield_lease(&peer.client, &place(5, 50, 3)).await.unwrap();
+    let yielded = peer
+        .node
+        .yield_lease(&peer.client, &place(5, 50, 3))
+        .await
+        .unwrap();
     assert_eq!(yielded.places, [Placed::Queued(1)]);
     assert_eq!(yielded.holder.token(), token(4).as_str());
     wait_until("the first in the queue is notified", DEADLINE, || {
@@ -223,10 +295,14 @@ async fn a_yielding_token_returns_to_its_ticket() {
 async fn a_release_by_a_waiter_only_leaves_the_queue() {
     let directory = directory();
     let peer = Peer::of(&directory);
-    peer.enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)]).await;
+    peer.enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
+        .await;
 
     assert_eq!(peer.release(2, Succession::HandOver).await, Released::Left);
-    assert!(matches!(peer.release(2, Succession::HandOver).await, Released::HeldByAnother(_)));
+    assert!(matches!(
+        peer.release(2, Succession::HandOver).await,
+        Released::HeldByAnother(_)
+    ));
 
     let look = peer.look().await;
     assert_eq!(look.waiting, 1);
@@ -241,14 +317,20 @@ async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
     for time in 1..=3 {
         ours.enter(&[place(1, 10, 1)]).await;
         theirs.enter(&[place(2, 20, time)]).await;
-        assert_eq!(ours.release(1, Succession::Barging).await, Released::Released);
+        assert_eq!(
+            ours.release(1, Succession::Barging).await,
+            Released::Released
+        );
         wait_until("they are notified", DEADLINE, || {
             theirs.pushes.freed.load(Ordering::Relaxed) == time as usize
         });
         let look = theirs.look().await;
         assert_eq!((look.holder, look.waiting), (None, 1));
         // The first waiter that sends a request gets the lease.
-        assert_eq!(theirs.enter(&[place(2, 20, time)]).await.places, [Placed::Granted(None)]);
+        assert_eq!(
+            theirs.enter(&[place(2, 20, time)]).await.places,
+            [Placed::Granted(None)]
+        );
         theirs.release(2, Succession::HandOver).await;
     }
     assert_eq!(theirs.pushes.grants(), []);
@@ -259,20 +341,35 @@ async fn waiters_without_a_listener_leave_the_queue() {
     let directory = directory();
     let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
     ours.enter(&[place(1, 10, 1)]).await;
-    let Peer { node, client, pushes } = theirs;
-    node.enter(&client, &[place(2, 20, 1), place(3, 30, 1)]).await.unwrap();
+    let Peer {
+        node,
+        client,
+        pushes,
+    } = theirs;
+    node.enter(&client, &[place(2, 20, 1), place(3, 30, 1)])
+        .await
+        .unwrap();
 
     drop(pushes);
 
     wait_until("they are out of the queue", DEADLINE, || {
-        std::thread::scope(|scope| scope.spawn(|| block_on(ours.look()).waiting == 0).join().unwrap())
+        std::thread::scope(|scope| {
+            scope
+                .spawn(|| block_on(ours.look()).waiting == 0)
+                .join()
+                .unwrap()
+        })
     });
 }
 
 #[tokio::test]
 async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
     let directory = directory();
-    let Peer { node, client, pushes } = Peer::of(&directory);
+    let Peer {
+        node,
+        client,
+        pushes,
+    } = Peer::of(&directory);
     drop(pushes);
 
     let entered = node.enter(&client, &[place(1, 10, 1)]).await.unwrap();
@@ -290,7 +387,12 @@ async fn the_waiters_of_a_dropped_node_leave_the_queue() {
     drop(theirs.node);
 
     wait_until("they are out of the queue", DEADLINE, || {
-        std::thread::scope(|scope| scope.spawn(|| block_on(ours.look()).waiting == 0).join().unwrap())
+        std::thread::scope(|scope| {
+            scope
+                .spawn(|| block_on(ours.look()).waiting == 0)
+                .join()
+                .unwrap()
+        })
     });
 }
 
@@ -301,12 +403,17 @@ async fn a_waiter_with_an_expired_place_is_skipped() {
     ours.enter(&[place(1, 10, 1), place(2, 20, 1)]).await;
     theirs.enter(&[place(3, 30, 1)]).await;
     file(&directory)
-        .execute("UPDATE redsync_line SET deadline = deadline - expiry WHERE ticket = 20", [])
+        .execute(
+            "UPDATE redsync_line SET deadline = deadline - expiry WHERE ticket = 20",
+            [],
+        )
         .unwrap();
 
     ours.release(1, Succession::HandOver).await;
 
-    wait_until("the third is notified", DEADLINE, || theirs.pushes.grants() == [(token(3), Round::new(1))]);
+    wait_until("the third is notified", DEADLINE, || {
+        theirs.pushes.grants() == [(token(3), Round::new(1))]
+    });
     assert_eq!(ours.look().await.waiting, 0);
 }
 
@@ -314,7 +421,9 @@ async fn a_waiter_with_an_expired_place_is_skipped() {
 async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
     let directory = directory();
     let former = Peer::of(&directory);
-    former.enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)]).await;
+    former
+        .enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
+        .await;
     // A part of the schema that the former version does not know.
     file(&directory)
         .execute_batch(
@@ -333,13 +442,20 @@ async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
     let look = present.look().await;
     assert_eq!(look.holder.unwrap().token(), token(1).as_str());
     assert_eq!((look.waiting, look.fence), (2, None));
-    let format: i64 = file(&directory).pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
+    let format: i64 = file(&directory)
+        .pragma_query_value(None, "user_version", |row| row.get(0))
+        .unwrap();
     assert_eq!(format, super::schema::VERSION);
 
-    let entered = present.enter(&[place(2, 20, 2), fenced(place(4, 40, 1))]).await;
+    let entered = present
+        .enter(&[place(2, 20, 2), fenced(place(4, 40, 1))])
+        .await;
     assert_eq!(entered.places, [Placed::Queued(1), Placed::Queued(3)]);
     for number in 1..=3 {
-        assert_eq!(present.release(number, Succession::HandOver).await, Released::Released);
+        assert_eq!(
+            present.release(number, Succession::HandOver).await,
+            Released::Released
+        );
     }
     wait_until("the last is notified", DEADLINE, || {
         present.pushes.grants().last() == Some(&(token(4), Round::new(1)))
@@ -357,24 +473,43 @@ async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
         Acquired::Granted(fence) => fence.unwrap(),
         taken @ Acquired::Taken(_) => panic!("{taken:?}"),
     };
-    file(&directory).execute("UPDATE redsync_leases SET boot = 'the former'", []).unwrap();
+    file(&directory)
+        .execute("UPDATE redsync_leases SET boot = 'the former'", [])
+        .unwrap();
 
     let peer = Peer::of(&directory);
-    assert_eq!((peer.look().await.holder, peer.look().await.fence), (None, Some(fence)));
-    let next = peer.node.acquire(&fenced(place(2, 20, 1)).claim).await.unwrap();
-    assert!(matches!(next, Acquired::Granted(Some(next)) if next > fence), "{next:?} after {fence}");
+    assert_eq!(
+        (peer.look().await.holder, peer.look().await.fence),
+        (None, Some(fence))
+    );
+    let next = peer
+        .node
+        .acquire(&fenced(place(2, 20, 1)).claim)
+        .await
+        .unwrap();
+    assert!(
+        matches!(next, Acquired::Granted(Some(next)) if next > fence),
+        "{next:?} after {fence}"
+    );
 }
 
 #[tokio::test]
 async fn opening_the_file_removes_expired_rows() {
     let directory = directory();
-    Peer::of(&directory).node.acquire(&fenced(place(1, 10, 1)).claim).await.unwrap();
-    file(&directory).execute("UPDATE redsync_fences SET kept_until = 1", []).unwrap();
+    Peer::of(&directory)
+        .node
+        .acquire(&fenced(place(1, 10, 1)).claim)
+        .await
+        .unwrap();
+    file(&directory)
+        .execute("UPDATE redsync_fences SET kept_until = 1", [])
+        .unwrap();
 
     assert_eq!(Peer::of(&directory).look().await.fence, None);
 
-    let counters: i64 =
-        file(&directory).query_row("SELECT count(*) FROM redsync_fences", [], |row| row.get(0)).unwrap();
+    let counters: i64 = file(&directory)
+        .query_row("SELECT count(*) FROM redsync_fences", [], |row| row.get(0))
+        .unwrap();
     assert_eq!(counters, 0);
 }
 

@@ -20,9 +20,17 @@ pub(super) struct Worker {
 pub(super) type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 impl Worker {
-    pub(super) fn new(location: Location, listeners: Arc<Listeners>, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(
+        location: Location,
+        listeners: Arc<Listeners>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let store = Store::at(location, Arc::clone(&listeners), Arc::clone(&clock));
-        Self { store, poller: Poller::new(listeners, Arc::clone(&clock)), clock }
+        Self {
+            store,
+            poller: Poller::new(listeners, Arc::clone(&clock)),
+            clock,
+        }
     }
 
     /// Ends when the node is dropped and its last job is done.
@@ -42,15 +50,25 @@ impl Worker {
         self.poller.end(&mut self.store);
     }
 
-    pub(super) fn enter(&mut self, client: &ClientId, places: &[Place]) -> Result<Entered, NodeFault> {
+    pub(super) fn enter(
+        &mut self,
+        client: &ClientId,
+        places: &[Place],
+    ) -> Result<Entered, NodeFault> {
         let entered = self.store.enter(client, places)?;
-        self.poller.entered(client, places, &entered.places, self.store.openings);
+        self.poller
+            .entered(client, places, &entered.places, self.store.openings);
         Ok(entered)
     }
 
-    pub(super) fn yield_lease(&mut self, client: &ClientId, place: Place) -> Result<Entered, NodeFault> {
+    pub(super) fn yield_lease(
+        &mut self,
+        client: &ClientId,
+        place: Place,
+    ) -> Result<Entered, NodeFault> {
         let entered = self.store.yield_lease(client, &place)?;
-        self.poller.entered(client, &[place], &entered.places, self.store.openings);
+        self.poller
+            .entered(client, &[place], &entered.places, self.store.openings);
         Ok(entered)
     }
 

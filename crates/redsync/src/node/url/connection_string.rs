@@ -6,21 +6,31 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::host::is_host;
 use super::parameters::{Meaning, Setting};
 
-/// Returns the URL that a connection string stands for. The error is the reason why it is invalid, and quotes
-/// no value.
+/// Returns the URL that a connection string stands for. The error is the reason why it is invalid,
+/// and quotes no value.
 pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let refuse = |reason: &str| format!("{reason}; {AS_URL}");
     let (mut hosts, mut user, mut password, mut database) = (Vec::new(), "", "", "");
     let (mut has_tls, mut parameters) = (None, Vec::new());
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in text
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+    {
         let Some((name, value)) = part.split_once('=') else {
             hosts.push(part);
             continue;
         };
         let value = value.trim();
         // Otherwise the password would go to the server without TLS.
-        if value.to_ascii_lowercase().replace(' ', "").contains(";ssl=") {
-            return Err(refuse("commas separate the options of a connection string, not semicolons"));
+        if value
+            .to_ascii_lowercase()
+            .replace(' ', "")
+            .contains(";ssl=")
+        {
+            return Err(refuse(
+                "commas separate the options of a connection string, not semicolons",
+            ));
         }
         match name.trim().to_ascii_lowercase().as_str() {
             "password" => password = value,
@@ -32,7 +42,10 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             name => match Meaning::of(name) {
                 // A connection string has no percent-encoding in its login.
                 Some((name, Meaning::Sets(setting))) if setting.is_login() => {
-                    parameters.push(format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+                    parameters.push(format!(
+                        "{name}={}",
+                        utf8_percent_encode(value, NON_ALPHANUMERIC)
+                    ));
                 }
                 Some((name, Meaning::Sets(Setting::Primary))) => {
                     return Err(refuse(&format!(
@@ -52,13 +65,24 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let host = match hosts.as_slice() {
         // Any other word could be the end of a password with a comma.
         [host] if is_host(host) && (host.contains(['.', ':']) || *host == "localhost") => *host,
-        [_, _, ..] => return Err(refuse("a connection string can name only one host, such as HOST:6379")),
-        _ => return Err(refuse("it has no scheme, and does not begin with HOST:PORT")),
+        [_, _, ..] => {
+            return Err(refuse(
+                "a connection string can name only one host, such as HOST:6379",
+            ));
+        }
+        _ => {
+            return Err(refuse(
+                "it has no scheme, and does not begin with HOST:PORT",
+            ));
+        }
     };
     if !database.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(refuse("its defaultDatabase is not a number"));
     }
-    let is_plain = host.rsplit(']').next().is_some_and(|rest| !rest.contains(':'));
+    let is_plain = host
+        .rsplit(']')
+        .next()
+        .is_some_and(|rest| !rest.contains(':'));
     // Azure serves TLS on port 6380. The password must not be sent to that port in plain text.
     let has_tls = has_tls.unwrap_or_else(|| host.ends_with(":6380"));
     let scheme = if has_tls { "rediss" } else { "redis" };
@@ -71,7 +95,9 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let parameters = parameters.join("&");
     let slash = if database.is_empty() { "" } else { "/" };
     let question_mark = if parameters.is_empty() { "" } else { "?" };
-    Ok(format!("{scheme}://{user}:{password}@{host}{port}{slash}{database}{question_mark}{parameters}"))
+    Ok(format!(
+        "{scheme}://{user}:{password}@{host}{port}{slash}{database}{question_mark}{parameters}"
+    ))
 }
 
 /// How to write an address that was not understood.
@@ -103,17 +129,29 @@ mod tests {
                 "h.example:6380,password=a+b/c=,ssl=True,abortConnect=False",
                 "rediss://:a%2Bb%2Fc%3D@h.example:6380",
             ),
-            ("h.example:6379, password = p , ssl=false, defaultDatabase=3", "redis://:p@h.example:6379/3"),
-            ("h.example,ssl=true,user=ann,password=p", "rediss://ann:p@h.example:6380"),
+            (
+                "h.example:6379, password = p , ssl=false, defaultDatabase=3",
+                "redis://:p@h.example:6379/3",
+            ),
+            (
+                "h.example,ssl=true,user=ann,password=p",
+                "rediss://ann:p@h.example:6380",
+            ),
             ("h.example:6380,password=p", "rediss://:p@h.example:6380"),
             (
                 "h.example:1,username=a+b,password_file=/p,protocol=resp2,connectTimeout=5",
                 "redis://:@h.example:1?username=a%2Bb&password_file=/p&protocol=resp2",
             ),
             ("h.example:1,password=p,ssl=1", "rediss://:p@h.example:1"),
-            ("h.example:6380,password=p,ssl=0", "redis://:p@h.example:6380"),
+            (
+                "h.example:6380,password=p,ssl=0",
+                "redis://:p@h.example:6380",
+            ),
             ("localhost,password=p", "redis://:p@localhost:6379"),
-            ("[::1],password=p,failover=on", "redis://:p@[::1]:6379?failover=on"),
+            (
+                "[::1],password=p,failover=on",
+                "redis://:p@[::1]:6379?failover=on",
+            ),
         ] {
             assert_eq!(url(text).as_deref(), Ok(meant), "{text}");
         }

@@ -9,10 +9,17 @@ pub(crate) fn is_host(text: &str) -> bool {
             (is_host_name(name), port)
         }
     };
-    is_named && (port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()))
+    is_named
+        && (port.is_empty()
+            || port
+                .strip_prefix(':')
+                .is_some_and(|port| port.parse::<u16>().is_ok()))
 }
 
 /// True if `text` has only letters, digits, `-`, `.` and `_`, and is not empty.
 pub(crate) fn is_host_name(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "-._".contains(letter))
+    !text.is_empty()
+        && text
+            .chars()
+            .all(|letter| letter.is_alphanumeric() || "-._".contains(letter))
 }

@@ -1,14 +1,18 @@
 //! Normalises node URLs as people paste them, and redacts them for messages.
 //!
-//! Redaction shows only the parts that it has recognised as harmless. Any other text could be a password.
-//! `server` parses a server's URL and refuses bad parameters, by the tables in `scheme` and `parameters`.
+//! Redaction shows only the parts that it has recognised as harmless. Any other text could be a
+//! password. `server` parses a server's URL and refuses bad parameters, by the tables in `scheme`
+//! and `parameters`.
 
 pub(super) mod connection_string;
 mod host;
 pub(super) mod parameters;
 pub(super) mod scheme;
 pub(super) mod secret;
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only `redacted` uses it then"))]
+#[cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only `redacted` uses it then")
+)]
 pub(super) mod server;
 
 use std::borrow::Cow;
@@ -28,7 +32,10 @@ pub struct InvalidUrl {
 
 impl InvalidUrl {
     pub(crate) fn new(url: &str, reason: impl Into<String>) -> Self {
-        Self { url: redacted(url), reason: reason.into() }
+        Self {
+            url: redacted(url),
+            reason: reason.into(),
+        }
     }
 }
 
@@ -40,8 +47,8 @@ impl fmt::Display for InvalidUrl {
 
 impl std::error::Error for InvalidUrl {}
 
-/// Returns the URL that `text` stands for: without blanks, a byte order mark and quotes around it. A
-/// connection string becomes a URL.
+/// Returns the URL that `text` stands for: without blanks, a byte order mark and quotes around it.
+/// A connection string becomes a URL.
 pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     let mut url = text.trim_matches(is_blank);
     while let Some(inner) = unquoted(url) {
@@ -50,7 +57,10 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     match scheme::split(url) {
         None if url.contains('=') => match connection_string::url(url) {
             Ok(url) => Ok(url.into()),
-            Err(reason) => Err(InvalidUrl { url: HIDDEN.to_owned(), reason }),
+            Err(reason) => Err(InvalidUrl {
+                url: HIDDEN.to_owned(),
+                reason,
+            }),
         },
         _ => Ok(url.into()),
     }
@@ -58,25 +68,40 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
 
 /// Returns what messages may show of a node's address: its scheme, hosts, ports, database or path.
 ///
-/// Never shows users, passwords and parameters. If any other part of `url` is not understood, it could be a
-/// misplaced password, so only the scheme is shown.
+/// Never shows users, passwords and parameters. If any other part of `url` is not understood, it
+/// could be a misplaced password, so only the scheme is shown.
 pub fn redacted(url: &str) -> String {
-    let Ok(url) = read(url) else { return HIDDEN.to_owned() };
+    let Ok(url) = read(url) else {
+        return HIDDEN.to_owned();
+    };
     if let Some(shown) = ServerUrl::read(&url).ok().and_then(|url| url.shown()) {
         return shown;
     }
-    let Some((scheme, rest)) = scheme::split(&url) else { return HIDDEN.to_owned() };
-    let separator = if scheme.eq_ignore_ascii_case("memory") { ":" } else { "://" };
-    format!("{scheme}{separator}{}", showable_part(scheme, rest).unwrap_or(HIDDEN))
+    let Some((scheme, rest)) = scheme::split(&url) else {
+        return HIDDEN.to_owned();
+    };
+    let separator = if scheme.eq_ignore_ascii_case("memory") {
+        ":"
+    } else {
+        "://"
+    };
+    format!(
+        "{scheme}{separator}{}",
+        showable_part(scheme, rest).unwrap_or(HIDDEN)
+    )
 }
 
 /// Returns the part of a URL without secrets, if nothing else in it could be one.
 fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     let scheme = scheme.to_ascii_lowercase();
     let (address, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-    // Without percent-encoding, a password may hold these characters. What looks like the host is then the
-    // start of the password.
-    if rest.contains('#') || !parameters.split('&').all(|part| part.is_empty() || is_parameter(part)) {
+    // Without percent-encoding, a password may hold these characters. What looks like the host is
+    // then the start of the password.
+    if rest.contains('#')
+        || !parameters
+            .split('&')
+            .all(|part| part.is_empty() || is_parameter(part))
+    {
         return None;
     }
     let kind = match scheme.as_str() {
@@ -92,8 +117,11 @@ fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     }
     let (authority, path) = address.split_once('/').unwrap_or((address, ""));
     let hosts = authority.rfind('@').map_or(0, |at| at + 1);
-    let (name, database) =
-        if kind == Kind::Sentinels { path.split_once('/').unwrap_or((path, "")) } else { ("", path) };
+    let (name, database) = if kind == Kind::Sentinels {
+        path.split_once('/').unwrap_or((path, ""))
+    } else {
+        ("", path)
+    };
     let are_hosts = match kind {
         Kind::Server => is_host(&authority[hosts..]),
         _ => authority[hosts..].split(',').all(is_host),
@@ -109,7 +137,9 @@ fn is_parameter(text: &str) -> bool {
     let name = text.split_once('=').map_or("", |(name, _)| name);
     !name.is_empty()
         && !text.contains('@')
-        && name.bytes().all(|letter| letter.is_ascii_lowercase() || letter == b'_')
+        && name
+            .bytes()
+            .all(|letter| letter.is_ascii_lowercase() || letter == b'_')
 }
 
 fn is_blank(c: char) -> bool {
@@ -117,9 +147,17 @@ fn is_blank(c: char) -> bool {
 }
 
 fn unquoted(text: &str) -> Option<&str> {
-    const QUOTES: [(char, char); 6] =
-        [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’'), ('«', '»')];
-    QUOTES.iter().find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
+    const QUOTES: [(char, char); 6] = [
+        ('"', '"'),
+        ('\'', '\''),
+        ('“', '”'),
+        ('„', '“'),
+        ('‘', '’'),
+        ('«', '»'),
+    ];
+    QUOTES
+        .iter()
+        .find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
 }
 
 #[cfg(test)]
@@ -129,18 +167,45 @@ mod tests {
     #[test]
     fn only_what_is_understood_is_shown() {
         for (url, shown) in [
-            ("redis://user:hunter2@db.example:7000/2", "redis://db.example:7000/2"),
+            (
+                "redis://user:hunter2@db.example:7000/2",
+                "redis://db.example:7000/2",
+            ),
             ("redis://u:p@[::1]:7000", "redis://[::1]:7000"),
             ("redis://[::1]", "redis://[::1]"),
-            ("redis+sentinel://u:p@a:1,[::1]:2/main", "redis+sentinel://a:1,[::1]:2/main"),
-            ("redis+unix:///run/redis.sock?password=p", "redis+unix:///run/redis.sock"),
-            ("sqlite:///var/my lib/locks.db", "sqlite:///var/my lib/locks.db"),
-            ("\"rediss://:p@db.example?ca=/ca.pem\"\n", "rediss://db.example"),
-            ("db.example:6380,password=p=,ssl=True", "rediss://db.example:6380"),
-            ("redis://db.example?password=p@ss&db=2&ssl=true", "rediss://db.example/2"),
+            (
+                "redis+sentinel://u:p@a:1,[::1]:2/main",
+                "redis+sentinel://a:1,[::1]:2/main",
+            ),
+            (
+                "redis+unix:///run/redis.sock?password=p",
+                "redis+unix:///run/redis.sock",
+            ),
+            (
+                "sqlite:///var/my lib/locks.db",
+                "sqlite:///var/my lib/locks.db",
+            ),
+            (
+                "\"rediss://:p@db.example?ca=/ca.pem\"\n",
+                "rediss://db.example",
+            ),
+            (
+                "db.example:6380,password=p=,ssl=True",
+                "rediss://db.example:6380",
+            ),
+            (
+                "redis://db.example?password=p@ss&db=2&ssl=true",
+                "rediss://db.example/2",
+            ),
             ("rediss://:p@db.example/#insecure", "rediss://db.example"),
-            ("unix://:p@/run/redis.sock?db=2", "redis+unix:///run/redis.sock"),
-            ("redis-sentinel://:p@a,b:1/2#main", "redis+sentinel://a,b:1/main/2"),
+            (
+                "unix://:p@/run/redis.sock?db=2",
+                "redis+unix:///run/redis.sock",
+            ),
+            (
+                "redis-sentinel://:p@a,b:1/2#main",
+                "redis+sentinel://a,b:1/main/2",
+            ),
             ("redis://word@db.example", "redis://db.example"),
             ("redis://ann:p@ss?password=word@db.example", "redis://…"),
             ("redis-sentinel://ann:12#p@db.example", "redis-sentinel://…"),

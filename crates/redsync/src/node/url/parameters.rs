@@ -1,8 +1,9 @@
 //! The parameters of a server's URL, under all names that Redis clients have for them.
 //!
-//! One table serves all schemes, and connection strings. There are three kinds of parameters: settings,
-//! tuning options of other clients, and features that redsync lacks. Tuning options are ignored. The last
-//! kind is refused, because ignoring it could put a lock under another key, or weaken TLS.
+//! One table serves all schemes, and connection strings. There are three kinds of parameters:
+//! settings, tuning options of other clients, and features that redsync lacks. Tuning options are
+//! ignored. The last kind is refused, because ignoring it could put a lock under another key, or
+//! weaken TLS.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +24,18 @@ pub(crate) enum Meaning {
 }
 
 impl Meaning {
-    /// Returns the table's spelling of `name`, and its meaning. Ignores case and the separators between
-    /// words.
+    /// Returns the table's spelling of `name`, and its meaning. Ignores case and the separators
+    /// between words.
     pub(crate) fn of(name: &str) -> Option<(&'static str, Self)> {
         fn letters(name: &str) -> impl Iterator<Item = u8> {
-            name.bytes().filter(|byte| !b"_-.[]".contains(byte)).map(|byte| byte.to_ascii_lowercase())
+            name.bytes()
+                .filter(|byte| !b"_-.[]".contains(byte))
+                .map(|byte| byte.to_ascii_lowercase())
         }
         TABLE.iter().find_map(|(meaning, names)| {
-            let known = names.split_whitespace().find(|known| letters(known).eq(letters(name)))?;
+            let known = names
+                .split_whitespace()
+                .find(|known| letters(known).eq(letters(name)))?;
             Some((known, *meaning))
         })
     }
@@ -66,7 +71,8 @@ impl Setting {
         matches!(self, Self::Password | Self::SentinelPassword)
     }
 
-    /// True for users and passwords. They may hold any character, and an empty one counts as absent.
+    /// True for users and passwords. They may hold any character, and an empty one counts as
+    /// absent.
     pub(crate) const fn is_login(self) -> bool {
         self.is_password() || matches!(self, Self::User | Self::SentinelUser)
     }
@@ -106,17 +112,32 @@ impl Setting {
 pub(crate) struct Parameters(BTreeMap<Setting, (&'static str, String)>);
 
 impl Parameters {
-    /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave it. The
-    /// error quotes no value.
-    pub(crate) fn set(&mut self, setting: Setting, source: &'static str, value: &str) -> Result<(), String> {
+    /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave
+    /// it. The error quotes no value.
+    pub(crate) fn set(
+        &mut self,
+        setting: Setting,
+        source: &'static str,
+        value: &str,
+    ) -> Result<(), String> {
         if value.is_empty() && setting.is_login() {
             return Ok(());
         }
-        let value = setting.normalize(value).map_err(|values| format!("{source} {values}"))?;
-        match self.0.entry(setting).or_insert_with(|| (source, value.clone())) {
+        let value = setting
+            .normalize(value)
+            .map_err(|values| format!("{source} {values}"))?;
+        match self
+            .0
+            .entry(setting)
+            .or_insert_with(|| (source, value.clone()))
+        {
             (_, known) if *known == value => Ok(()),
-            (other, _) if *other == source => Err(format!("it gives {source} two values; remove one")),
-            (other, _) => Err(format!("{other} and {source} contradict each other; remove one")),
+            (other, _) if *other == source => {
+                Err(format!("it gives {source} two values; remove one"))
+            }
+            (other, _) => Err(format!(
+                "{other} and {source} contradict each other; remove one"
+            )),
         }
     }
 
@@ -131,7 +152,9 @@ impl Parameters {
 
     /// Finds the first of `settings` that is set, and returns the part of the URL that gave it.
     pub(crate) fn source(&self, settings: &[Setting]) -> Option<&'static str> {
-        settings.iter().find_map(|setting| Some(self.0.get(setting)?.0))
+        settings
+            .iter()
+            .find_map(|setting| Some(self.0.get(setting)?.0))
     }
 }
 
@@ -151,8 +174,8 @@ pub(crate) const AS_SENTINELS: &str =
 
 pub(crate) const AS_CLUSTER: &str = "for a cluster, write redis+cluster://HOST,HOST";
 
-/// The first name of a row is redsync's own. The others are those of redis-py, go-redis, ioredis, Lettuce,
-/// redis-rs, Celery, Predis, Symfony and StackExchange.Redis.
+/// The first name of a row is redsync's own. The others are those of redis-py, go-redis, ioredis,
+/// Lettuce, redis-rs, Celery, Predis, Symfony and StackExchange.Redis.
 const TABLE: &[(Meaning, &str)] = &[
     (Meaning::Sets(Setting::Database), "db database dbindex virtual_host defaultDatabase"),
     (Meaning::Sets(Setting::User), "user username"),
@@ -245,10 +268,14 @@ mod tests {
     fn the_manual_has_each_name_that_sets_something() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/urls.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let rows =
-            TABLE.iter().filter(|(meaning, _)| !matches!(meaning, Meaning::Tuning | Meaning::Refused(_)));
+        let rows = TABLE
+            .iter()
+            .filter(|(meaning, _)| !matches!(meaning, Meaning::Tuning | Meaning::Refused(_)));
         for name in rows.flat_map(|(_, names)| names.split_whitespace()) {
-            assert!(page.contains(&format!("`{name}`")) || page.contains(&format!("`{name}=")), "{name}");
+            assert!(
+                page.contains(&format!("`{name}`")) || page.contains(&format!("`{name}=")),
+                "{name}"
+            );
         }
     }
 }

@@ -30,7 +30,9 @@ impl Scheme {
             "unix" | "socket" => "redis+unix",
             other => other,
         };
-        let (first, second) = text.split_once(['+', '-']).map_or((text, None), |(a, b)| (a, Some(b)));
+        let (first, second) = text
+            .split_once(['+', '-'])
+            .map_or((text, None), |(a, b)| (a, Some(b)));
         let (product, has_tls) = match first {
             "redis" | "rediss" => ("redis", first == "rediss"),
             "valkey" | "valkeys" => ("valkey", first == "valkeys"),
@@ -44,7 +46,11 @@ impl Scheme {
             Some("cluster") => (Kind::Cluster, has_tls),
             Some(_) => return None,
         };
-        Some(Self { product, has_tls, kind })
+        Some(Self {
+            product,
+            has_tls,
+            kind,
+        })
     }
 }
 
@@ -56,7 +62,12 @@ impl fmt::Display for Scheme {
             Kind::Sentinels => "+sentinel",
             Kind::Cluster => "+cluster",
         };
-        write!(f, "{}{}{kind}", self.product, if self.has_tls { "s" } else { "" })
+        write!(
+            f,
+            "{}{}{kind}",
+            self.product,
+            if self.has_tls { "s" } else { "" }
+        )
     }
 }
 
@@ -70,9 +81,11 @@ pub(in crate::node) fn split(url: &str) -> Option<(&str, &str)> {
         return Some((scheme, rest));
     }
     let is_known = is(&"sqlite") || Scheme::of(scheme).is_some() || OTHERS.iter().any(is);
-    rest.strip_prefix("//").filter(|_| is_known).map(|rest| (scheme, rest))
+    rest.strip_prefix("//")
+        .filter(|_| is_known)
+        .map(|rest| (scheme, rest))
 }
 
-/// Unsupported schemes that people often try. Messages may quote these, but no unknown scheme, which could be
-/// a secret.
+/// Unsupported schemes that people often try. Messages may quote these, but no unknown scheme,
+/// which could be a secret.
 const OTHERS: [&str; 4] = ["http", "https", "file", "sentinel"];

@@ -1,8 +1,8 @@
 //! Parses the URL of a Redis or Valkey server, without reading the files that it names.
 //!
-//! The scheme, the login, the path, the fragment and the parameters all write to one set of [`Parameters`],
-//! which refuses a contradiction. Error messages never quote a value, because a password without
-//! percent-encoding may spill into any part of a URL.
+//! The scheme, the login, the path, the fragment and the parameters all write to one set of
+//! [`Parameters`], which refuses a contradiction. Error messages never quote a value, because a
+//! password without percent-encoding may spill into any part of a URL.
 
 use std::net::Ipv6Addr;
 
@@ -35,7 +35,8 @@ impl<'a> ServerUrl<'a> {
     /// Parses `text`. The error is the reason why it is invalid.
     pub(crate) fn read(text: &'a str) -> Result<Self, String> {
         let (written, rest) = scheme::split(text).unwrap_or_default();
-        let scheme = Scheme::of(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
+        let scheme =
+            Scheme::of(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
         let (rest, fragment) = without_fragment(rest, scheme.kind);
         let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = address.split_at(address.find('/').unwrap_or(address.len()));
@@ -62,8 +63,13 @@ impl<'a> ServerUrl<'a> {
             url.settings.set(Setting::Tls, "its scheme", "true")?;
         }
         match fragment {
-            Some(Fragment::Insecure) => url.settings.set(Setting::Verification, "#insecure", "false")?,
-            Some(Fragment::Primary(name)) => url.settings.set(Setting::Primary, "its #NAME", name)?,
+            Some(Fragment::Insecure) => {
+                url.settings
+                    .set(Setting::Verification, "#insecure", "false")?
+            }
+            Some(Fragment::Primary(name)) => {
+                url.settings.set(Setting::Primary, "its #NAME", name)?
+            }
             None => {}
         }
         url.read_parameters(query)?;
@@ -74,19 +80,29 @@ impl<'a> ServerUrl<'a> {
         Ok(url)
     }
 
-    /// Returns the URL in redsync's own spelling, without login and parameters. `None` if even that may show
-    /// a password.
+    /// Returns the URL in redsync's own spelling, without login and parameters. `None` if even that
+    /// may show a password.
     pub(crate) fn shown(&self) -> Option<String> {
         let is_safe_to_show = match self.scheme.kind {
             Kind::Socket => !has_password(self.path),
-            _ => self.is_safe_to_show && self.settings.value(Setting::Primary).is_none_or(is_host_name),
+            _ => {
+                self.is_safe_to_show
+                    && self
+                        .settings
+                        .value(Setting::Primary)
+                        .is_none_or(is_host_name)
+            }
         };
         is_safe_to_show.then(|| self.bare())
     }
 
     /// Returns the URL in redsync's own spelling, without login and parameters.
     pub(crate) fn bare(&self) -> String {
-        let hosts: Vec<&str> = self.hosts.iter().map(|host| host.written.as_str()).collect();
+        let hosts: Vec<&str> = self
+            .hosts
+            .iter()
+            .map(|host| host.written.as_str())
+            .collect();
         let part = |setting| match self.settings.value(setting) {
             // This may be the end of a password that contains a slash.
             Some(text) if text.contains('@') => format!("/{HIDDEN}"),
@@ -106,23 +122,36 @@ impl<'a> ServerUrl<'a> {
         decoded(self.path)
     }
 
-    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of a
-    /// password.
+    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of
+    /// a password.
     fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), String> {
         let scheme = self.scheme;
         match scheme.kind {
             Kind::Socket if hosts.is_empty() && self.socket()?.len() > 1 => return Ok(()),
-            Kind::Socket => return Err(format!("write redis+unix:// and an absolute path: {AS_SOCKET}")),
+            Kind::Socket => {
+                return Err(format!(
+                    "write redis+unix:// and an absolute path: {AS_SOCKET}"
+                ));
+            }
             Kind::Server if hosts.is_empty() && self.path.contains(".sock") => {
                 return Err(format!("it names no host; for a socket, write {AS_SOCKET}"));
             }
             _ => {}
         }
-        let most = if scheme.kind == Kind::Server { 1 } else { usize::MAX };
+        let most = if scheme.kind == Kind::Server {
+            1
+        } else {
+            usize::MAX
+        };
         for host in hosts.splitn(most, ',') {
-            self.hosts.push(Host::read(host, scheme.kind).map_err(|reason| {
-                if may_be_login { reason } else { common_mistake(host, scheme).unwrap_or(reason) }
-            })?);
+            self.hosts
+                .push(Host::read(host, scheme.kind).map_err(|reason| {
+                    if may_be_login {
+                        reason
+                    } else {
+                        common_mistake(host, scheme).unwrap_or(reason)
+                    }
+                })?);
         }
         Ok(())
     }
@@ -132,7 +161,8 @@ impl<'a> ServerUrl<'a> {
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, encoded) = part.split_once('=').unwrap_or((part, ""));
             let name = decoded(name)?;
-            // PHP's lists, as in `auth[]=USER&auth[]=PASSWORD`, have other meanings than the plain names.
+            // PHP's lists, as in `auth[]=USER&auth[]=PASSWORD`, have other meanings than the plain
+            // names.
             let known = Meaning::of(&name).filter(|_| part.contains('=') && !name.ends_with("[]"));
             let Some((name, meaning)) = known else {
                 return Err(match follows_password {
@@ -184,20 +214,30 @@ impl<'a> ServerUrl<'a> {
         Ok(())
     }
 
-    /// Refuses a value that seems to contain another URL or parameter. A second node or `ssl=true` must not
-    /// be silently ignored.
+    /// Refuses a value that seems to contain another URL or parameter. A second node or `ssl=true`
+    /// must not be silently ignored.
     fn check_value(&self, name: &str, meaning: Meaning, encoded: &str) -> Result<(), String> {
         let is_login = matches!(meaning, Meaning::Sets(setting) if setting.is_login());
         let is_tuning = meaning == Meaning::Tuning;
-        let hides_tls = encoded.to_ascii_lowercase().split([';', ',', '?']).skip(1).any(|rest| {
-            self.scheme.kind != Kind::Socket
-                && ["ssl=", "tls="].iter().any(|name| rest.trim_start().starts_with(name))
-        });
-        let hides_password =
-            matches!(meaning, Meaning::Sets(Setting::PasswordFile | Setting::SentinelPasswordFile))
-                && has_password(encoded);
+        let hides_tls = encoded
+            .to_ascii_lowercase()
+            .split([';', ',', '?'])
+            .skip(1)
+            .any(|rest| {
+                self.scheme.kind != Kind::Socket
+                    && ["ssl=", "tls="]
+                        .iter()
+                        .any(|name| rest.trim_start().starts_with(name))
+            });
+        let hides_password = matches!(
+            meaning,
+            Meaning::Sets(Setting::PasswordFile | Setting::SentinelPasswordFile)
+        ) && has_password(encoded);
         if encoded.contains('#')
-            && !matches!(meaning, Meaning::Sets(Setting::SentinelUser | Setting::SentinelPassword))
+            && !matches!(
+                meaning,
+                Meaning::Sets(Setting::SentinelUser | Setting::SentinelPassword)
+            )
         {
             Err(HASH.to_owned())
         } else if encoded.contains("://") && !is_login {
@@ -207,14 +247,17 @@ impl<'a> ServerUrl<'a> {
                 "the value of {name} seems to go on with another parameter; write & between parameters"
             ))
         } else if is_tuning && encoded.contains('@') && !self.is_safe_to_show {
-            Err("an @ follows its host; percent-encode a password that holds : / # ? or @".to_owned())
+            Err(
+                "an @ follows its host; percent-encode a password that holds : / # ? or @"
+                    .to_owned(),
+            )
         } else {
             Ok(())
         }
     }
 
-    /// `is_lettuce` is true for `redis-sentinel://`, where a path of digits is a database number, not the
-    /// primary's name.
+    /// `is_lettuce` is true for `redis-sentinel://`, where a path of digits is a database number,
+    /// not the primary's name.
     fn read_path(&mut self, is_lettuce: bool) -> Result<(), String> {
         let mut path = self.path.trim_matches('/');
         match self.scheme.kind {
@@ -224,7 +267,8 @@ impl<'a> ServerUrl<'a> {
                 if !(path.is_empty() || is_named && is_number(path)) {
                     let name;
                     (name, path) = path.split_once('/').unwrap_or((path, ""));
-                    self.settings.set(Setting::Primary, "its path", &decoded(name)?)?;
+                    self.settings
+                        .set(Setting::Primary, "its path", &decoded(name)?)?;
                 }
             }
             Kind::Server | Kind::Cluster => {}
@@ -232,20 +276,26 @@ impl<'a> ServerUrl<'a> {
         match path.parse::<u32>() {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
-            Err(_) => {
-                Err("what follows the host is not a database number (percent-encode a password)".to_owned())
-            }
+            Err(_) => Err(
+                "what follows the host is not a database number (percent-encode a password)"
+                    .to_owned(),
+            ),
         }
     }
 
     /// Parses the user and password before the `@`. Call it after the parameters have been parsed.
     fn read_login(&mut self, login: &'a str) -> Result<(), String> {
-        let (user, password) = login.split_once(':').map_or((login, None), |(user, rest)| (user, Some(rest)));
+        let (user, password) = login
+            .split_once(':')
+            .map_or((login, None), |(user, rest)| (user, Some(rest)));
         let user = decoded(user)?;
         // A word alone is a password for Lettuce and redis-cli, and a user for redis-py.
         let is_user = password.is_some()
             || ["", "default"].contains(&user.as_str())
-            || self.settings.source(&[Setting::Password, Setting::PasswordFile]).is_some()
+            || self
+                .settings
+                .source(&[Setting::Password, Setting::PasswordFile])
+                .is_some()
             || self.settings.value(Setting::User) == Some(&user);
         if !is_user && self.settings.value(Setting::User).is_some() {
             return Err(
@@ -255,13 +305,19 @@ impl<'a> ServerUrl<'a> {
         }
         if !is_user {
             // As a user, a password would reach the server's `ACL LOG`.
-            self.settings.set(Setting::Password, "the word before its @", &user)?;
+            self.settings
+                .set(Setting::Password, "the word before its @", &user)?;
             (self.encoded_password, self.has_lone_word) = (Some(login), true);
             return Ok(());
         }
-        self.settings.set(Setting::User, "the user before its @", &user)?;
+        self.settings
+            .set(Setting::User, "the user before its @", &user)?;
         if let Some(password) = password.filter(|password| !password.is_empty()) {
-            self.settings.set(Setting::Password, "the password before its @", &decoded(password)?)?;
+            self.settings.set(
+                Setting::Password,
+                "the password before its @",
+                &decoded(password)?,
+            )?;
             self.encoded_password = Some(password);
         }
         Ok(())
@@ -270,7 +326,9 @@ impl<'a> ServerUrl<'a> {
     /// Refuses settings that do not fit the scheme, or each other.
     fn check(&self) -> Result<(), String> {
         use Setting::*;
-        let Self { scheme, settings, .. } = self;
+        let Self {
+            scheme, settings, ..
+        } = self;
         let of_tls = settings.source(&[Verification, NameCheck, Authorities, Certificate, Key]);
         if scheme.kind == Kind::Socket && (scheme.has_tls || of_tls.is_some()) {
             let name = of_tls.or(settings.source(&[Tls])).unwrap_or_default();
@@ -279,35 +337,57 @@ impl<'a> ServerUrl<'a> {
         if let (Some(name), false) = (of_tls, scheme.has_tls) {
             let mut secured = *scheme;
             secured.has_tls = true;
-            return Err(format!("{name} is for TLS, which {scheme}:// does not use; write {secured}://"));
+            return Err(format!(
+                "{name} is for TLS, which {scheme}:// does not use; write {secured}://"
+            ));
         }
         let is_verified = settings.switch(Verification) != Some(false);
-        if let Some(name) =
-            settings.source(&[NameCheck]).filter(|_| settings.switch(NameCheck) != Some(is_verified))
+        if let Some(name) = settings
+            .source(&[NameCheck])
+            .filter(|_| settings.switch(NameCheck) != Some(is_verified))
         {
             return Err(format!(
                 "redsync checks a certificate together with its name, or not at all; remove {name}, and write tls=insecure \
                  for no check"
             ));
         }
-        if let (Some(name), Some(_), false) =
-            (settings.source(&[Verification]), settings.value(Authorities), is_verified)
-        {
-            return Err(format!("with {name}, no certificate is checked, so ca=FILE has no use"));
+        if let (Some(name), Some(_), false) = (
+            settings.source(&[Verification]),
+            settings.value(Authorities),
+            is_verified,
+        ) {
+            return Err(format!(
+                "with {name}, no certificate is checked, so ca=FILE has no use"
+            ));
         }
-        for pair in [[Password, PasswordFile], [SentinelPassword, SentinelPasswordFile]] {
+        for pair in [
+            [Password, PasswordFile],
+            [SentinelPassword, SentinelPasswordFile],
+        ] {
             if let [Some(password), Some(file)] = pair.map(|setting| settings.source(&[setting])) {
-                return Err(format!("{password} and {file} contradict each other; remove one"));
+                return Err(format!(
+                    "{password} and {file} contradict each other; remove one"
+                ));
             }
         }
-        let of_sentinels = settings.source(&[Primary, SentinelUser, SentinelPassword, SentinelPasswordFile]);
+        let of_sentinels = settings.source(&[
+            Primary,
+            SentinelUser,
+            SentinelPassword,
+            SentinelPasswordFile,
+        ]);
         match (scheme.kind, of_sentinels, settings.value(Primary)) {
-            (Kind::Sentinels, _, None | Some("")) => Err(format!("it names no primary: {AS_SENTINELS}")),
+            (Kind::Sentinels, _, None | Some("")) => {
+                Err(format!("it names no primary: {AS_SENTINELS}"))
+            }
             (Kind::Sentinels, _, Some(name)) if has_password(name) => Err(AS_URL.to_owned()),
             (Kind::Sentinels, ..) => Ok(()),
             (_, Some(name), _) => Err(format!("{name} is for sentinels; {AS_SENTINELS}")),
             (Kind::Cluster, ..) if settings.value(Database).is_some_and(|number| number != "0") => {
-                Err("a cluster has no databases; write only hosts: redis+cluster://HOST,HOST".to_owned())
+                Err(
+                    "a cluster has no databases; write only hosts: redis+cluster://HOST,HOST"
+                        .to_owned(),
+                )
             }
             _ => Ok(()),
         }
@@ -327,7 +407,14 @@ impl Host {
         let written = text.strip_suffix(':').unwrap_or(text);
         let (name, port) = match written.rsplit_once(':').filter(|_| !written.ends_with(']')) {
             Some((name, port)) => (name, port.parse().ok().filter(|_| is_number(port))),
-            None => (written, Some(if kind == Kind::Sentinels { SENTINEL_PORT } else { DEFAULT_PORT })),
+            None => (
+                written,
+                Some(if kind == Kind::Sentinels {
+                    SENTINEL_PORT
+                } else {
+                    DEFAULT_PORT
+                }),
+            ),
         };
         if name.is_empty() {
             return Err("it names no host".to_owned());
@@ -335,12 +422,22 @@ impl Host {
         let port = port.ok_or(
             "its port is not a number from 0 to 65535 (percent-encode a password that holds : / # ? or @)",
         )?;
-        let name = match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
-            Some(address) => address.parse::<Ipv6Addr>().ok().map(|address| address.to_string()),
+        let name = match name
+            .strip_prefix('[')
+            .and_then(|name| name.strip_suffix(']'))
+        {
+            Some(address) => address
+                .parse::<Ipv6Addr>()
+                .ok()
+                .map(|address| address.to_string()),
             None => Some(decoded(name)?).filter(|name| is_host_name(name)),
         };
         let name = name.ok_or_else(|| format!("its host is not the name of one; {AS_URL}"))?;
-        Ok(Self { name, port, written: written.to_owned() })
+        Ok(Self {
+            name,
+            port,
+            written: written.to_owned(),
+        })
     }
 }
 
@@ -354,9 +451,13 @@ enum Fragment<'a> {
 
 /// Splits off a fragment that has a meaning. Any other `#` may be a part of a password.
 fn without_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
-    let Some((rest, fragment)) = text.split_once('#') else { return (text, None) };
+    let Some((rest, fragment)) = text.split_once('#') else {
+        return (text, None);
+    };
     let address = rest.split('?').next().unwrap_or_default();
-    let path = address.split_once('/').map_or("", |(_, path)| path.trim_end_matches('/'));
+    let path = address
+        .split_once('/')
+        .map_or("", |(_, path)| path.trim_end_matches('/'));
     match kind {
         Kind::Sentinels if is_number(path) && is_host_name(fragment) => {
             (rest, Some(Fragment::Primary(fragment)))
@@ -376,25 +477,32 @@ fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
     }
     if host.contains([',', ';']) || host.trim().contains(char::is_whitespace) {
         return Some(
-            "it names several hosts; write a scheme before each: redis://HOST1,redis://HOST2".to_owned(),
+            "it names several hosts; write a scheme before each: redis://HOST1,redis://HOST2"
+                .to_owned(),
         );
     }
     let is_address = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let bracketed = match host.rsplit_once(':') {
         // Ports of servers have four digits at least.
-        Some((address, port)) if port.len() > 3 && port.parse::<u16>().is_ok() && is_address(address) => {
+        Some((address, port))
+            if port.len() > 3 && port.parse::<u16>().is_ok() && is_address(address) =>
+        {
             format!("[{address}]:{port}")
         }
         _ if is_address(host) => format!("[{host}]"),
         _ => return None,
     };
-    Some(format!("write an IPv6 address in brackets: {scheme}://{bracketed}"))
+    Some(format!(
+        "write an IPv6 address in brackets: {scheme}://{bracketed}"
+    ))
 }
 
 /// True if a message may quote `name`. A key in base64 also ends in `=`, but no value follows.
 fn is_name(name: &str, value: &str) -> bool {
     (1..=40).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphabetic() || b"_-.[]".contains(&byte))
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphabetic() || b"_-.[]".contains(&byte))
         && !value.trim_start_matches('=').is_empty()
 }
 
@@ -403,12 +511,14 @@ fn is_number(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Percent-decodes `text`. Drops tabs and line ends, which are not part of a URL (WHATWG URL Standard, "basic
-/// URL parser").
+/// Percent-decodes `text`. Drops tabs and line ends, which are not part of a URL (WHATWG URL
+/// Standard, "basic URL parser").
 fn decoded(text: &str) -> Result<String, String> {
     let text = text.replace(['\t', '\n', '\r'], "");
     let decoded = percent_decode_str(&text).decode_utf8();
-    decoded.map(Into::into).map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
+    decoded
+        .map(Into::into)
+        .map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
 }
 
 const HASH: &str = "it holds a #; write %23 for one in a user, password or path";

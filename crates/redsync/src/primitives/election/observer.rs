@@ -1,5 +1,5 @@
-//! Finds the leader by inspecting the election's lock at an interval. It remembers the largest term, and
-//! never reports an earlier one.
+//! Finds the leader by inspecting the election's lock at an interval. It remembers the largest
+//! term, and never reports an earlier one.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,11 +32,11 @@ use crate::redsync::Redsync;
 /// ```
 ///
 /// It polls all nodes every second while a caller waits in [`next`](Observer::next);
-/// [`every`](Observer::every) sets another interval. So it notices a new leader up to one interval late, and
-/// up to a second later still if a node hangs.
+/// [`every`](Observer::every) sets another interval. So it notices a new leader up to one interval
+/// late, and up to a second later still if a node hangs.
 ///
-/// **The answer may be out of date** when it arrives. Use it to find the leader, for example its address. To
-/// decide who may write, let the resource compare [terms](crate::Leadership::term).
+/// **The answer may be out of date** when it arrives. Use it to find the leader, for example its
+/// address. To decide who may write, let the resource compare [terms](crate::Leadership::term).
 #[derive(Clone, Debug)]
 #[must_use = "an observer asks nothing until `next` is awaited"]
 pub struct Observer {
@@ -58,9 +58,9 @@ pub enum LeaderState {
     Led(Leader),
     /// No candidate: the lock is free.
     Vacant,
-    /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the answer if the
-    /// holder's term is no larger than that of an earlier leader that this observer has seen. Then the holder
-    /// took the lock without a fence, or nodes have lost data.
+    /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the
+    /// answer if the holder's term is no larger than that of an earlier leader that this observer
+    /// has seen. Then the holder took the lock without a fence, or nodes have lost data.
     Unknown,
 }
 
@@ -82,18 +82,29 @@ impl Observer {
 
     pub(super) fn new(redsync: Redsync, name: &str) -> Self {
         let interval = Duration::from_secs(1);
-        Self { redsync, name: name.to_owned(), interval, due: None, reported: None, newest: None }
+        Self {
+            redsync,
+            name: name.to_owned(),
+            interval,
+            due: None,
+            reported: None,
+            newest: None,
+        }
     }
 
     /// Polls the nodes at this interval: 10 ms or more. Default: 1 s.
     pub fn every(self, interval: Duration) -> Self {
-        Self { interval: interval.max(Self::MIN_INTERVAL), ..self }
+        Self {
+            interval: interval.max(Self::MIN_INTERVAL),
+            ..self
+        }
     }
 
-    /// Returns who leads, as soon as that differs from the last answer. The first call returns the present
-    /// state.
+    /// Returns who leads, as soon as that differs from the last answer. The first call returns the
+    /// present state.
     ///
-    /// It misses a leader whose whole term lies between two polls, and never goes back to a smaller term.
+    /// It misses a leader whose whole term lies between two polls, and never goes back to a smaller
+    /// term.
     ///
     /// # Errors
     ///
@@ -118,8 +129,8 @@ impl Observer {
         }
     }
 
-    /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with a larger
-    /// term.
+    /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with
+    /// a larger term.
     fn admitted(&mut self, state: LeaderState) -> LeaderState {
         if let LeaderState::Led(leader) = &state {
             match &self.newest {
@@ -138,9 +149,11 @@ impl Observer {
 impl LeaderState {
     fn of(inspection: &Inspection) -> Self {
         match (inspection.state(), inspection.fence()) {
-            (LockState::Held(holder), Some(term)) => {
-                Self::Led(Leader { label: holder.to_string(), term, token: holder.token().to_owned() })
-            }
+            (LockState::Held(holder), Some(term)) => Self::Led(Leader {
+                label: holder.to_string(),
+                term,
+                token: holder.token().to_owned(),
+            }),
             (LockState::Free, _) => Self::Vacant,
             _ => Self::Unknown,
         }
@@ -161,12 +174,19 @@ mod tests {
 
     fn led(token: &str, term: u64) -> LeaderState {
         let term = Fence::new(term).unwrap();
-        LeaderState::Led(Leader { label: token.to_owned(), term, token: token.to_owned() })
+        LeaderState::Led(Leader {
+            label: token.to_owned(),
+            term,
+            token: token.to_owned(),
+        })
     }
 
     #[test]
     fn an_observer_never_goes_back_to_a_smaller_term() {
-        let mut observer = Redsync::new(MemoryNode::new()).unwrap().election("name").observe();
+        let mut observer = Redsync::new(MemoryNode::new())
+            .unwrap()
+            .election("name")
+            .observe();
         assert_eq!(observer.admitted(led("a", 5)), led("a", 5));
         assert_eq!(observer.admitted(led("b", 7)), led("b", 7));
         assert_eq!(observer.admitted(led("a", 5)), LeaderState::Unknown);
@@ -178,7 +198,10 @@ mod tests {
 
     #[test]
     fn a_holder_without_a_term_of_its_own_is_no_leader() {
-        let mut observer = Redsync::new(MemoryNode::new()).unwrap().election("name").observe();
+        let mut observer = Redsync::new(MemoryNode::new())
+            .unwrap()
+            .election("name")
+            .observe();
         assert_eq!(observer.admitted(led("a", 5)), led("a", 5));
         assert_eq!(observer.admitted(led("b", 5)), LeaderState::Unknown);
     }

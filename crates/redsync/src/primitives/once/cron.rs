@@ -13,7 +13,8 @@ pub(super) struct Cron {
     weekdays: u64,
     /// True if a day must match both of its fields. cron says so if one of them begins with `*`.
     needs_both_days: bool,
-    /// True if neither the minute nor the hour begins with `*`. That matters when the clocks change.
+    /// True if neither the minute nor the hour begins with `*`. That matters when the clocks
+    /// change.
     pub(super) is_fixed: bool,
 }
 
@@ -22,9 +23,11 @@ impl Cron {
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let [second, minute, hour, day, month, weekday] = match *words {
             [word, ..] if word.eq_ignore_ascii_case("@every") => {
-                return Err("@every names no fixed times; write them, as in '*/5 * * * *', or use --every \
+                return Err(
+                    "@every names no fixed times; write them, as in '*/5 * * * *', or use --every \
                             (`once` in Rust)"
-                    .to_owned());
+                        .to_owned(),
+                );
             }
             [word] if word.starts_with('@') => {
                 return Self::parse(&nickname(word)?.split(' ').collect::<Vec<_>>());
@@ -35,7 +38,9 @@ impl Cron {
                             front; leave out the year, and write weekdays as names"
                     .to_owned());
             }
-            [second, minute, hour, day, month, weekday] => [second, minute, hour, day, month, weekday],
+            [second, minute, hour, day, month, weekday] => {
+                [second, minute, hour, day, month, weekday]
+            }
             _ => {
                 return Err(format!(
                     "it has {} fields; write minute, hour, day of month, month and day of week, such as '30 2 * * *'",
@@ -77,20 +82,41 @@ impl Cron {
         if !has(self.months, date.month()) {
             return false;
         }
-        let (day, weekday) =
-            (has(self.days, date.day()), has(self.weekdays, date.weekday().to_sunday_zero_offset()));
-        if self.needs_both_days { day && weekday } else { day || weekday }
+        let (day, weekday) = (
+            has(self.days, date.day()),
+            has(self.weekdays, date.weekday().to_sunday_zero_offset()),
+        );
+        if self.needs_both_days {
+            day && weekday
+        } else {
+            day || weekday
+        }
     }
 
     fn first_time_from(&self, (hour, minute, second): (i8, i8, i8)) -> Option<(i8, i8, i8)> {
         let first = |bits: u64, from: i8| (from..60).find(|value| bits >> value & 1 == 1);
         let same = |bits, value| first(bits, value).filter(|found| *found == value);
-        let in_minute =
-            || Some((same(self.hours, hour)?, same(self.minutes, minute)?, first(self.seconds, second)?));
-        let in_hour =
-            || Some((same(self.hours, hour)?, first(self.minutes, minute + 1)?, first(self.seconds, 0)?));
-        let in_day =
-            || Some((first(self.hours, hour + 1)?, first(self.minutes, 0)?, first(self.seconds, 0)?));
+        let in_minute = || {
+            Some((
+                same(self.hours, hour)?,
+                same(self.minutes, minute)?,
+                first(self.seconds, second)?,
+            ))
+        };
+        let in_hour = || {
+            Some((
+                same(self.hours, hour)?,
+                first(self.minutes, minute + 1)?,
+                first(self.seconds, 0)?,
+            ))
+        };
+        let in_day = || {
+            Some((
+                first(self.hours, hour + 1)?,
+                first(self.minutes, 0)?,
+                first(self.seconds, 0)?,
+            ))
+        };
         in_minute().or_else(in_hour).or_else(in_day)
     }
 }
@@ -98,8 +124,8 @@ impl Cron {
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
 
-/// True if these fields are valid in AWS's form of six: minute, hour, day of month, month, day of week and year.
-/// Read with the second in front, a daily job would run every hour.
+/// True if these fields are valid in AWS's form of six: minute, hour, day of month, month, day of
+/// week and year. Read with the second in front, a daily job would run every hour.
 fn is_in_aws_form(hour: &str, day: &str, weekday: &str, year: &str) -> bool {
     let first_year = year.split([',', '-', '/']).next().unwrap_or_default();
     let is_year = year == "*" || first_year.parse::<u16>().is_ok_and(|year| year >= 1970);
@@ -113,7 +139,9 @@ fn nickname(word: &str) -> Result<&'static str, String> {
         "@weekly" => Ok("0 0 * * 0"),
         "@monthly" => Ok("0 0 1 * *"),
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
-        _ => Err(format!("{word:?} names no times; write @hourly, @daily, @weekly, @monthly or @yearly")),
+        _ => Err(format!(
+            "{word:?} names no times; write @hourly, @daily, @weekly, @monthly or @yearly"
+        )),
     }
 }
 
@@ -125,18 +153,53 @@ struct Field {
     names: &'static [&'static str],
 }
 
-const SECOND: Field = Field { name: "second", least: 0, most: 59, names: &[] };
-const MINUTE: Field = Field { name: "minute", ..SECOND };
-const HOUR: Field = Field { name: "hour", most: 23, ..SECOND };
-const DAY: Field = Field { name: "day of month", least: 1, most: 31, names: &[] };
-const MONTH: Field = Field { name: "month", least: 1, most: 12, names: MONTHS };
-const WEEKDAY: Field = Field { name: "day of week", least: 0, most: 7, names: WEEKDAYS };
+const SECOND: Field = Field {
+    name: "second",
+    least: 0,
+    most: 59,
+    names: &[],
+};
+const MINUTE: Field = Field {
+    name: "minute",
+    ..SECOND
+};
+const HOUR: Field = Field {
+    name: "hour",
+    most: 23,
+    ..SECOND
+};
+const DAY: Field = Field {
+    name: "day of month",
+    least: 1,
+    most: 31,
+    names: &[],
+};
+const MONTH: Field = Field {
+    name: "month",
+    least: 1,
+    most: 12,
+    names: MONTHS,
+};
+const WEEKDAY: Field = Field {
+    name: "day of week",
+    least: 0,
+    most: 7,
+    names: WEEKDAYS,
+};
 
 #[rustfmt::skip]
 const MONTHS: &[&str] = &[
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december",
 ];
-const WEEKDAYS: &[&str] = &["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+const WEEKDAYS: &[&str] = &[
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+];
 
 impl Field {
     /// Reads a list of `*`, `N` and `N-M`, each with an optional `/STEP`.
@@ -149,29 +212,49 @@ impl Field {
     }
 
     fn parse_range(&self, text: &str) -> Result<u64, String> {
-        let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
+        let (range, step) = text
+            .split_once('/')
+            .map_or((text, None), |(range, step)| (range, Some(step)));
         let (first, last) = match range.split_once('-') {
             _ if range == "*" || range == "?" => (self.least, self.most),
             Some((first, last)) => match (self.value(first)?, self.value(last)?) {
                 // As in `sat-sun`.
                 (first @ 1.., 0) if self.names == WEEKDAYS => (first, self.most),
-                (first, last) if first > last => return Err("a range must not go backwards".to_owned()),
+                (first, last) if first > last => {
+                    return Err("a range must not go backwards".to_owned());
+                }
                 range => range,
             },
-            None => self.value(range).map(|value| (value, if step.is_some() { self.most } else { value }))?,
+            None => self
+                .value(range)
+                .map(|value| (value, if step.is_some() { self.most } else { value }))?,
         };
-        let step = step.map_or(Some(1), |step| step.parse().ok()).filter(|step| *step > 0);
+        let step = step
+            .map_or(Some(1), |step| step.parse().ok())
+            .filter(|step| *step > 0);
         let step = step.ok_or("a step must be a number from 1 on")?;
-        Ok((first..=last).step_by(step).fold(0, |bits, value| bits | 1 << value))
+        Ok((first..=last)
+            .step_by(step)
+            .fold(0, |bits, value| bits | 1 << value))
     }
 
     fn value(&self, text: &str) -> Result<u8, String> {
         let (least, most, word) = (self.least, self.most, text.to_ascii_lowercase());
-        let named = (least..).zip(self.names).find(|(_, name)| word.len() >= 3 && name.starts_with(&word));
+        let named = (least..)
+            .zip(self.names)
+            .find(|(_, name)| word.len() >= 3 && name.starts_with(&word));
         let value = named.map(|(value, _)| value).or_else(|| word.parse().ok());
-        value.filter(|value| (least..=most).contains(value)).ok_or_else(|| {
-            let or_name = self.names.first().map(|name| format!(", or a name such as {}", &name[..3]));
-            format!("a value must be from {least} to {most}{}", or_name.unwrap_or_default())
-        })
+        value
+            .filter(|value| (least..=most).contains(value))
+            .ok_or_else(|| {
+                let or_name = self
+                    .names
+                    .first()
+                    .map(|name| format!(", or a name such as {}", &name[..3]));
+                format!(
+                    "a value must be from {least} to {most}{}",
+                    or_name.unwrap_or_default()
+                )
+            })
     }
 }

@@ -1,9 +1,9 @@
-//! Notes about a scheduled job for its operators: its plan, and its last start, success and failure (protocol
-//! §12).
+//! Notes about a scheduled job for its operators: its plan, and its last start, success and failure
+//! (protocol §12).
 //!
-//! Each kind of note is one lease, which a writer releases and acquires again. No note decides whether a job
-//! runs, so all writes are best effort. A note's name has the form of a run record, so that older versions
-//! leave it out of `ls`, and a local store keeps it through a reboot.
+//! Each kind of note is one lease, which a writer releases and acquires again. No note decides
+//! whether a job runs, so all writes are best effort. A note's name has the form of a run record,
+//! so that older versions leave it out of `ls`, and a local store keeps it through a reboot.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ use crate::engine::Engine;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Remedy, Succession, drawn_token};
-use crate::protocol::{Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token};
+use crate::protocol::{
+    Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token,
+};
 
 /// Writes the notes of one attempt to run a scheduled time. Public for the command.
 #[doc(hidden)]
@@ -38,21 +40,28 @@ impl AttemptLog {
     }
 
     pub(super) async fn started(&self, schedule: &str) {
-        self.write(NoteKind::Started, &format!("| {schedule}")).await;
+        self.write(NoteKind::Started, &format!("| {schedule}"))
+            .await;
     }
 
     /// Notes that the attempt has succeeded.
     pub async fn succeeded(&self) {
-        self.write(NoteKind::Succeeded, &format!("took={}", self.took().as_millis())).await;
+        self.write(
+            NoteKind::Succeeded,
+            &format!("took={}", self.took().as_millis()),
+        )
+        .await;
     }
 
-    /// Notes that the attempt has failed. All clients can read `reason`, so it must not quote the job.
+    /// Notes that the attempt has failed. All clients can read `reason`, so it must not quote the
+    /// job.
     pub async fn failed(&self, exit_code: Option<i32>, reason: &str) {
         let mut words = format!("took={}", self.took().as_millis());
         if let Some(code) = exit_code {
             words.push_str(&format!(" code={code}"));
         }
-        self.write(NoteKind::Failed, &format!("{words} | {reason}")).await;
+        self.write(NoteKind::Failed, &format!("{words} | {reason}"))
+            .await;
     }
 
     #[cfg(feature = "schedule")]
@@ -65,7 +74,10 @@ impl AttemptLog {
     }
 
     async fn write(&self, kind: NoteKind, words: &str) {
-        let words = format!("attempt={} at_most_once={} {words}", self.id, self.at_most_once);
+        let words = format!(
+            "attempt={} at_most_once={} {words}",
+            self.id, self.at_most_once
+        );
         // A missing note must not change anything for the job.
         let _ = self.writer.write(kind, &words).await;
     }
@@ -102,7 +114,12 @@ impl NoteWriter {
 
     /// A writer with the owner and the timeout of the job's own options.
     pub(super) fn for_job(records: &RunRecords, time: ScheduledTime) -> Self {
-        let mut writer = Self::new(&records.engine, &records.job, time, records.config.timing.timeout);
+        let mut writer = Self::new(
+            &records.engine,
+            &records.job,
+            time,
+            records.config.timing.timeout,
+        );
         if let Some(Ok(owner)) = records.config.claim.token.owner().map(OwnerLabel::new) {
             writer.owner = owner;
         }
@@ -115,22 +132,33 @@ impl NoteWriter {
 
         // Each node gets three requests in a row.
         let timeout = self.request_timeout * 3;
-        let answers = self.engine.broadcast(RequestKind::Acquire, self.engine.everyone(), timeout, |node| {
-            let claim = claim.clone();
-            async move {
-                match replace_note(&*node, &claim).await {
-                    // A user needs no rights for notes, so the metrics must not count this as a node's error.
-                    Err(fault) if fault.remedy() == Some(Remedy::Access) => Ok(Err(fault)),
-                    written => written.map(Ok),
+        let answers = self.engine.broadcast(
+            RequestKind::Acquire,
+            self.engine.everyone(),
+            timeout,
+            |node| {
+                let claim = claim.clone();
+                async move {
+                    match replace_note(&*node, &claim).await {
+                        // A user needs no rights for notes, so the metrics must not count this as a
+                        // node's error.
+                        Err(fault) if fault.remedy() == Some(Remedy::Access) => Ok(Err(fault)),
+                        written => written.map(Ok),
+                    }
                 }
-            }
-        });
+            },
+        );
 
         let engine = Arc::clone(&self.engine);
         let on_reply = move |index: usize, returned: Result<Result<(), NodeFault>, NodeError>| {
-            returned?.map_err(|source| NodeError::Failed { node: engine.nodes[index].to_string(), source })
+            returned?.map_err(|source| NodeError::Failed {
+                node: engine.nodes[index].to_string(),
+                source,
+            })
         };
-        self.engine.await_majority(&claim.name, answers, on_reply).await
+        self.engine
+            .await_majority(&claim.name, answers, on_reply)
+            .await
     }
 
     fn claim(&self, kind: NoteKind, words: &str) -> Result<Claim, Error> {
@@ -143,8 +171,12 @@ impl NoteWriter {
             payload.pop();
         }
 
-        let token = drawn_token(&self.owner, self.since_millis, false).with_payload(&Payload::new(payload)?);
-        let expiry = Expiry::new(self.time.record_expiry(Duration::from_millis(self.since_millis)))?;
+        let token = drawn_token(&self.owner, self.since_millis, false)
+            .with_payload(&Payload::new(payload)?);
+        let expiry = Expiry::new(
+            self.time
+                .record_expiry(Duration::from_millis(self.since_millis)),
+        )?;
         Ok(Claim::new(name, token, expiry))
     }
 }
@@ -154,17 +186,21 @@ async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
     let holder = node.inspect(&claim.name).await?.holder;
     if let Some(older) = holder.and_then(Note::parse) {
         let token = named(Token::from_text(older.holder.token()))?;
-        node.release(&claim.name, &token, Succession::HandOver).await?;
+        node.release(&claim.name, &token, Succession::HandOver)
+            .await?;
     }
 
     match node.acquire(claim).await? {
         Acquired::Granted(_) => Ok(()),
-        Acquired::Taken(_) => Err(NodeFault::refused("NAME", "another key has the name of the job's note")),
+        Acquired::Taken(_) => Err(NodeFault::refused(
+            "NAME",
+            "another key has the name of the job's note",
+        )),
     }
 }
 
-/// A note or a run record. Its payload is `TIME UNTIL HASH KEY=VALUE... | TEXT`, and a run record has only the
-/// first three words. Readers skip the keys that they do not know.
+/// A note or a run record. Its payload is `TIME UNTIL HASH KEY=VALUE... | TEXT`, and a run record
+/// has only the first three words. Readers skip the keys that they do not know.
 #[derive(Clone, Debug)]
 pub(crate) struct Note {
     pub(crate) time: ScheduledTime,
@@ -179,7 +215,11 @@ impl Note {
     }
 
     pub(crate) fn value<T: FromStr>(&self, key: &str) -> Option<T> {
-        let mut words = self.holder.payload()?.split(' ').take_while(|word| *word != "|");
+        let mut words = self
+            .holder
+            .payload()?
+            .split(' ')
+            .take_while(|word| *word != "|");
         words.find_map(|word| word.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
     }
 
@@ -214,7 +254,12 @@ impl NoteKind {
     /// The job, if `name` is that of one of its notes or run records.
     pub(crate) fn job_of(name: &LockName) -> Option<&str> {
         let job = ScheduledTime::job_of(name)?;
-        Some(Self::ALL.iter().find_map(|kind| job.strip_suffix(kind.suffix())).unwrap_or(job))
+        Some(
+            Self::ALL
+                .iter()
+                .find_map(|kind| job.strip_suffix(kind.suffix()))
+                .unwrap_or(job),
+        )
     }
 
     const fn suffix(self) -> &'static str {
@@ -233,12 +278,15 @@ pub fn is_job_note(name: &LockName) -> bool {
     NoteKind::job_of(name) != ScheduledTime::job_of(name)
 }
 
-/// Identifies an attempt by the token of its lock. Nodes shorten long tokens, so only the start counts.
+/// Identifies an attempt by the token of its lock. Nodes shorten long tokens, so only the start
+/// counts.
 pub(crate) fn attempt_id(token: &str) -> u32 {
     fnv_1a(token.bytes().take(64))
 }
 
 /// A hash that is the same in all versions.
 pub(super) fn fnv_1a(bytes: impl Iterator<Item = u8>) -> u32 {
-    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    bytes.fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    })
 }

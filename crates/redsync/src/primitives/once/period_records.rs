@@ -1,7 +1,7 @@
 //! The records of a job that runs once in each period (protocol §12).
 //!
-//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls it a
-//! *mark*. Only the next run releases it.
+//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls
+//! it a *mark*. Only the next run releases it.
 
 use std::time::Duration;
 
@@ -23,35 +23,51 @@ impl RunRecords {
     ) -> Result<JobStatus, Undecided> {
         let (mut votes, mut errors, mut due) = (Vec::new(), Vec::new(), Due::default());
         let (quorum, is_guarded) = (self.engine.quorum, self.config.settings.restart_guard);
-        let waited =
-            || arrival.map_or(Duration::ZERO, |arrival| self.engine.clock.now().saturating_since(arrival.at));
-        let mut answers =
-            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), self.query_timeout(), |node| {
+        let waited = || {
+            arrival.map_or(Duration::ZERO, |arrival| {
+                self.engine.clock.now().saturating_since(arrival.at)
+            })
+        };
+        let mut answers = self.engine.broadcast(
+            RequestKind::Look,
+            self.engine.everyone(),
+            self.query_timeout(),
+            |node| {
                 let (job, waited) = (self.job.clone(), waited());
                 async move {
                     let mut stored = NodeRecords::read(&*node, &job, period).await?;
-                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between
-                    // then shows in the uptime.
+                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in
+                    // between then shows in the uptime.
                     if is_guarded {
                         stored.run.uptime =
                             effective_uptime(&*node, &job, period, stored.micros, waited).await?;
                     }
                     Ok(stored)
                 }
-            });
+            },
+        );
         let mut is_uptime_hidden = false;
         while let Some((index, returned)) = answers.next().await {
-            let Ok(mut stored) = returned.map_err(|error| errors.push(error)) else { continue };
+            let Ok(mut stored) = returned.map_err(|error| errors.push(error)) else {
+                continue;
+            };
             due.is_called |= stored.run.is_called;
-            due.time = due.time.max(period.time_of(period.number_at(stored.micros)));
+            due.time = due
+                .time
+                .max(period.time_of(period.number_at(stored.micros)));
             stored.run.is_called = stored.needs_whole_period
-                || arrival.and_then(|arrival| arrival.is_called).unwrap_or(stored.run.is_called);
+                || arrival
+                    .and_then(|arrival| arrival.is_called)
+                    .unwrap_or(stored.run.is_called);
             let vote = period.vote(stored.run, waited(), self.at_most_once);
             if let JobVote::Unknown { wait } = vote {
                 // Waiting does not help if the node does not report its uptime.
                 let wait = (stored.run.uptime != Uptime::Unknown).then_some(wait);
                 is_uptime_hidden |= wait.is_none();
-                errors.push(NodeError::Withheld { node: self.node_name(index), wait });
+                errors.push(NodeError::Withheld {
+                    node: self.node_name(index),
+                    wait,
+                });
             }
             votes.push(vote);
             match JobVote::decide(&votes, quorum) {
@@ -61,36 +77,49 @@ impl RunRecords {
             }
         }
         if JobVote::is_presumed_due(&votes, quorum) {
-            return Ok(JobStatus::Due(Due { guess: Some(Guess::NewPeriod), ..due }));
+            return Ok(JobStatus::Due(Due {
+                guess: Some(Guess::NewPeriod),
+                ..due
+            }));
         }
         let wait = JobVote::wait_for_majority(&votes, quorum);
         match self.runs_if_unknown.filter(|_| wait.is_some()) {
-            Some(true) => Ok(JobStatus::Due(Due { guess: Some(Guess::RunIfUnknown), ..due })),
+            Some(true) => Ok(JobStatus::Due(Due {
+                guess: Some(Guess::RunIfUnknown),
+                ..due
+            })),
             Some(false) => Ok(JobStatus::Done(None)),
             None => Err(self.undecided(errors, wait.filter(|_| !is_uptime_hidden))),
         }
     }
 
-    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the caller
-    /// should not wait for that.
+    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the
+    /// caller should not wait for that.
     ///
-    /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one more. A
-    /// longer wait would hold the lock without visible progress, and move the run far from its scheduled
-    /// time.
+    /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one
+    /// more. A longer wait would hold the lock without visible progress, and move the run far from
+    /// its scheduled time.
     pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
         let now = self.engine.clock.now();
         let most = now + self.expiry() * 2;
-        let limit = self.config.options().wait.end(now).map_or(most, |end| end.min(most));
-        // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have run just
-        // before the caller arrived. The extra second is there because servers report their uptime in whole
-        // seconds.
+        let limit = self
+            .config
+            .options()
+            .wait
+            .end(now)
+            .map_or(most, |end| end.min(most));
+        // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have
+        // run just before the caller arrived. The extra second is there because servers report
+        // their uptime in whole seconds.
         (!self.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
     }
 
-    /// Records a call that found `status`. Skips it if the last or the current run began less than a third of
-    /// a period ago, because callers that arrive together count as one call.
+    /// Records a call that found `status`. Skips it if the last or the current run began less than
+    /// a third of a period ago, because callers that arrive together count as one call.
     pub(super) async fn record_call(&self, status: &JobStatus) -> Result<(), Error> {
-        let Rule::Period(period) = self.rule else { return Ok(()) };
+        let Rule::Period(period) = self.rule else {
+            return Ok(());
+        };
         let age = match status {
             JobStatus::Done(last) => last.as_ref().map(|last| period.length() - last.due_in),
             JobStatus::Due(_) => self.age_of_work().await,
@@ -110,9 +139,12 @@ impl RunRecords {
             .await
     }
 
-    /// How long ago the holder of the job's lock requested it, according to the first node that replies.
+    /// How long ago the holder of the job's lock requested it, according to the first node that
+    /// replies.
     async fn age_of_work(&self) -> Option<Duration> {
-        let mut replies = self.engine.look(&self.job, self.engine.everyone(), self.timeout());
+        let mut replies = self
+            .engine
+            .look(&self.job, self.engine.everyone(), self.timeout());
         let snapshot = loop {
             if let (_, Ok(snapshot)) = replies.next().await? {
                 break snapshot;
@@ -133,30 +165,48 @@ struct NodeRecords {
     micros: u64,
     /// All run records on the node, the latest first.
     records: Vec<(LockName, Holder)>,
-    /// True if the latest record identifies only a period, not the start of a run. The job is then never due
-    /// early.
+    /// True if the latest record identifies only a period, not the start of a run. The job is then
+    /// never due early.
     needs_whole_period: bool,
 }
 
 impl NodeRecords {
-    /// Reads all records. Sets the uptime to `Unbroken`; a caller that needs the real one fills it in.
+    /// Reads all records. Sets the uptime to `Unbroken`; a caller that needs the real one fills it
+    /// in.
     async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Self, NodeFault> {
         let calls = node.inspect(&named(period.call_of(job))?).await?;
         let micros = clock_of(&calls)?;
         let read = |number| async move {
             let name = named(period.mark_of(job, number))?;
-            let Some(holder) = node.inspect(&name).await?.holder else { return Ok::<_, NodeFault>(None) };
-            let left = if let TimeLeft::For(left) = holder.time_left() { left } else { Duration::ZERO };
-            Ok(Some((period.read_mark(number, left, micros), (name, holder))))
+            let Some(holder) = node.inspect(&name).await?.holder else {
+                return Ok::<_, NodeFault>(None);
+            };
+            let left = if let TimeLeft::For(left) = holder.time_left() {
+                left
+            } else {
+                Duration::ZERO
+            };
+            Ok(Some((
+                period.read_mark(number, left, micros),
+                (name, holder),
+            )))
         };
         // Sends all requests concurrently, so that they cost one round trip.
         let results = join_all(period.numbers_of_marks(micros).map(read)).await;
-        let mut records = results.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+        let mut records = results
+            .into_iter()
+            .filter_map(Result::transpose)
+            .collect::<Result<Vec<_>, _>>()?;
         records.sort_by_key(|((ago, _), _)| *ago);
         let (ago, needs_whole_period) = records.first().map(|(read, _)| *read).unzip();
         let (is_called, present) = (calls.holder.is_some(), period.since_its_start(micros));
         Ok(Self {
-            run: KnownRun { ago, is_called, uptime: Uptime::Unbroken, present },
+            run: KnownRun {
+                ago,
+                is_called,
+                uptime: Uptime::Unbroken,
+                present,
+            },
             micros,
             records: records.into_iter().map(|(_, record)| record).collect(),
             needs_whole_period: needs_whole_period.unwrap_or(false),
@@ -165,15 +215,19 @@ impl NodeRecords {
 
     fn last_run(mut self, period: Period) -> Option<LastRun> {
         let due_in = period.wait(self.run.ago?, true);
-        Some(LastRun { holder: self.records.swap_remove(0).1, due_in, has_other_schedule: false })
+        Some(LastRun {
+            holder: self.records.swap_remove(0).1,
+            due_in,
+            has_other_schedule: false,
+        })
     }
 }
 
-/// Returns for how long `node` has lost no record that matters to a caller that has `waited`. `micros` is the
-/// node's clock.
+/// Returns for how long `node` has lost no record that matters to a caller that has `waited`.
+/// `micros` is the node's clock.
 ///
-/// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this reads the
-/// uptime of each record's server, not that of the lock's.
+/// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this
+/// reads the uptime of each record's server, not that of the lock's.
 async fn effective_uptime(
     node: &dyn Node,
     job: &LockName,
@@ -182,7 +236,10 @@ async fn effective_uptime(
     waited: Duration,
 ) -> Result<Uptime, NodeFault> {
     let mut least = None;
-    for number in period.numbers_of_marks(micros).filter(|number| *number <= period.number_at(micros)) {
+    for number in period
+        .numbers_of_marks(micros)
+        .filter(|number| *number <= period.number_at(micros))
+    {
         // A run with this record's number began at least this long ago.
         let over_for = period.since_start_of(number + 1, micros);
         if over_for >= period.length() + waited {
@@ -199,8 +256,8 @@ async fn effective_uptime(
     Ok(least.map_or(Uptime::Unbroken, Uptime::AtLeast))
 }
 
-/// Writes the record of a run that began `ago` to one node. A node that has the record of a later run keeps
-/// that one.
+/// Writes the record of a run that began `ago` to one node. A node that has the record of a later
+/// run keeps that one.
 pub(super) async fn write_on(
     node: &dyn Node,
     job: &LockName,
@@ -209,13 +266,20 @@ pub(super) async fn write_on(
     ago: Duration,
 ) -> Result<Uptime, NodeFault> {
     let stored = NodeRecords::read(node, job, period).await?;
-    let later = stored.records.first().filter(|_| stored.run.ago.is_some_and(|stored_ago| stored_ago < ago));
+    let later = stored
+        .records
+        .first()
+        .filter(|_| stored.run.ago.is_some_and(|stored_ago| stored_ago < ago));
     if let Some((name, _)) = later {
         return uptime_if(node.may_fail_over(), node, name).await;
     }
-    // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide the loss
-    // of the new record.
-    for (name, holder) in stored.records.iter().filter(|(_, holder)| holder.token() != claim.token.as_str()) {
+    // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide
+    // the loss of the new record.
+    for (name, holder) in stored
+        .records
+        .iter()
+        .filter(|(_, holder)| holder.token() != claim.token.as_str())
+    {
         if let Ok(token) = Token::from_text(holder.token()) {
             node.release(name, &token, Succession::HandOver).await?;
         }

@@ -1,7 +1,7 @@
 //! A job with a schedule, and the loop that calls it at each time.
 //!
-//! The loop sleeps until the next time, and then calls the job as any other caller would. It logs failures and
-//! goes on. Only the stop signal, a shutdown or an invalid option ends it.
+//! The loop sleeps until the next time, and then calls the job as any other caller would. It logs
+//! failures and goes on. Only the stop signal, a shutdown or an invalid option ends it.
 
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -24,14 +24,15 @@ use crate::redsync::Redsync;
 
 /// # Jobs with a schedule
 impl Redsync {
-    /// The job called `name`, which runs once at each time of `schedule`. [`repeat`](Once::repeat) calls it
-    /// at these times. With another scheduler, call [`run`](Once::run).
+    /// The job called `name`, which runs once at each time of `schedule`. [`repeat`](Once::repeat)
+    /// calls it at these times. With another scheduler, call [`run`](Once::run).
     ///
-    /// The schedule is a crontab's: `30 2 * * *` or `@daily`, optionally with seconds in front. Its time zone
-    /// is that of a prefix such as `TZ=Europe/Berlin `, else the variable `TZ`, else the system's.
+    /// The schedule is a crontab's: `30 2 * * *` or `@daily`, optionally with seconds in front. Its
+    /// time zone is that of a prefix such as `TZ=Europe/Berlin `, else the variable `TZ`, else the
+    /// system's.
     ///
-    /// A call belongs to the latest scheduled time. It belongs to the next one if it is early by at most
-    /// 30 s, or by a tenth of the gap between the two if that is less.
+    /// A call belongs to the latest scheduled time. It belongs to the next one if it is early by at
+    /// most 30 s, or by a tenth of the gap between the two if that is less.
     ///
     /// The job runs under the lock `name`. A wrong name or schedule is an error when the job first
     /// begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job) reads it.
@@ -40,30 +41,47 @@ impl Redsync {
         mutex.options.wait.is_client_default = true;
 
         let schedule = Schedule::parse(schedule.as_ref()).map(Arc::new);
-        let schedule_text = schedule.as_ref().map(|schedule| schedule.text.clone()).unwrap_or_default();
-        Once { schedule_text, ..Once::new(mutex, Cadence::Schedule(schedule)) }
+        let schedule_text = schedule
+            .as_ref()
+            .map(|schedule| schedule.text.clone())
+            .unwrap_or_default();
+        Once {
+            schedule_text,
+            ..Once::new(mutex, Cadence::Schedule(schedule))
+        }
     }
 }
 
-/// Returns the first `count` times of `schedule` after `now`, each also as the clocks of its zone show it. For
-/// the command.
+/// Returns the first `count` times of `schedule` after `now`, each also as the clocks of its zone
+/// show it. For the command.
 ///
 /// # Errors
 ///
 /// [`Error::InvalidOption`] for a wrong schedule.
 #[doc(hidden)]
-pub fn next_times(schedule: &str, now: Duration, count: usize) -> Result<Vec<(Duration, String)>, Error> {
+pub fn next_times(
+    schedule: &str,
+    now: Duration,
+    count: usize,
+) -> Result<Vec<(Duration, String)>, Error> {
     let schedule = Schedule::parse(schedule)?;
-    let times = std::iter::successors(Some(schedule.latest(now)?), |time| schedule.after(*time).ok());
-    let with_local_time =
-        |time: ScheduledTime| (Duration::from_secs(time.until), schedule.local_time(time.until));
+    let times = std::iter::successors(Some(schedule.latest(now)?), |time| {
+        schedule.after(*time).ok()
+    });
+    let with_local_time = |time: ScheduledTime| {
+        (
+            Duration::from_secs(time.until),
+            schedule.local_time(time.until),
+        )
+    };
     Ok(times.take(count).map(with_local_time).collect())
 }
 
 /// # Running the job at each scheduled time
 impl Once {
-    /// Runs `work` at each time of the [schedule](Redsync::once_at), on one of the machines that call this,
-    /// until `stop` completes. The work gets its [scheduled time](Turn::scheduled), as a duration since 1970.
+    /// Runs `work` at each time of the [schedule](Redsync::once_at), on one of the machines that
+    /// call this, until `stop` completes. The work gets its [scheduled time](Turn::scheduled), as a
+    /// duration since 1970.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
@@ -82,18 +100,19 @@ impl Once {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// * If the work fails or panics, the loop logs that and goes on, and each other machine tries that time
-    ///   once. If the nodes fail, the loop retries until the next time.
-    /// * While another machine runs the job, this one stands by until the next time. A [`wait`](Once::wait) on
-    ///   the job limits that. The default `wait` of the client does not.
+    /// * If the work fails or panics, the loop logs that and goes on, and each other machine tries
+    ///   that time once. If the nodes fail, the loop retries until the next time.
+    /// * While another machine runs the job, this one stands by until the next time. A
+    ///   [`wait`](Once::wait) on the job limits that. The default `wait` of the client does not.
     /// * After `stop`, the work that runs still finishes.
-    /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment loses no run.
-    ///   A job that has never run with this schedule waits for its next time.
+    /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment
+    ///   loses no run. A job that has never run with this schedule waits for its next time.
     /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`] at once, also for a job without a schedule, and [`Error::ShutDown`].
+    /// [`Error::InvalidOption`] at once, also for a job without a schedule, and
+    /// [`Error::ShutDown`].
     ///
     /// # Cancel safety
     ///
@@ -125,10 +144,12 @@ impl Once {
 /// Runs `work`, and returns its panic as an error.
 async fn catch_panic<W: Future>(work: W) -> thread::Result<W::Output> {
     let mut work = pin!(work);
-    poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
-        Ok(polled) => polled.map(Ok),
-        Err(panic) => Poll::Ready(Err(panic)),
-    })
+    poll_fn(
+        |context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
+            Ok(polled) => polled.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        },
+    )
     .await
 }
 
@@ -166,7 +187,9 @@ pub(crate) struct RepeatLoop {
 impl RepeatLoop {
     pub(crate) fn new(job: &Once, stop: Stop) -> Result<Self, Error> {
         let Cadence::Schedule(schedule) = &job.cadence else {
-            return Err(InvalidOption::new("schedule", "the job has none; make it with once_at").into());
+            return Err(
+                InvalidOption::new("schedule", "the job has none; make it with once_at").into(),
+            );
         };
         let schedule = schedule.clone()?;
         let records = job.records()?;
@@ -175,7 +198,13 @@ impl RepeatLoop {
 
         let mut job = job.clone();
         job.mutex.options.wait = job.mutex.options.wait.for_standby();
-        Ok(Self { job, schedule, stop, labels, last: None })
+        Ok(Self {
+            job,
+            schedule,
+            stop,
+            labels,
+            last: None,
+        })
     }
 
     /// Waits for the next turn of this machine. `None` after the stop.
@@ -221,7 +250,8 @@ impl RepeatLoop {
         };
     }
 
-    /// Sleeps until the time after the last one. Returns the latest time, and true if the loop starts with it.
+    /// Sleeps until the time after the last one. Returns the latest time, and true if the loop
+    /// starts with it.
     async fn next_time(&self) -> Result<(ScheduledTime, bool), Error> {
         let clock = &self.job.mutex.redsync.engine.clock;
         let Some(mut last) = self.last else {
@@ -231,8 +261,8 @@ impl RepeatLoop {
         loop {
             let now = self.job.wall_clock();
             if now + ScheduledTime::TOLERANCE < Duration::from_secs(last.time) {
-                // The clock was far ahead, and has been corrected. The loop starts anew, and so makes up for
-                // the latest time.
+                // The clock was far ahead, and has been corrected. The loop starts anew, and so
+                // makes up for the latest time.
                 return Ok((self.schedule.latest(now)?, true));
             }
             if now.as_secs() < last.time {
@@ -241,19 +271,34 @@ impl RepeatLoop {
 
             if now.as_secs() >= last.until {
                 let next = self.schedule.after(last)?;
-                let latest = if now.as_secs() < next.until { next } else { self.schedule.latest(now)? };
+                let latest = if now.as_secs() < next.until {
+                    next
+                } else {
+                    self.schedule.latest(now)?
+                };
                 return Ok((latest, false));
             }
 
             let left = Duration::from_secs(last.until) - now;
-            let sleep = if clock.may_be_set() { left.min(LONGEST_SLEEP) } else { left };
+            let sleep = if clock.may_be_set() {
+                left.min(LONGEST_SLEEP)
+            } else {
+                left
+            };
             clock.sleep_until(clock.now() + sleep).await;
         }
     }
 
     /// Calls the job for `time`. While the nodes fail, retries with backoff until the next time.
-    async fn call_with_retries(&self, time: ScheduledTime, is_first: bool) -> Result<Option<Turn>, Error> {
-        let job = Once { cadence: Cadence::Time(time), ..self.job.clone() };
+    async fn call_with_retries(
+        &self,
+        time: ScheduledTime,
+        is_first: bool,
+    ) -> Result<Option<Turn>, Error> {
+        let job = Once {
+            cadence: Cadence::Time(time),
+            ..self.job.clone()
+        };
         let clock = &job.mutex.redsync.engine.clock;
 
         let mut pause = SHORTEST_PAUSE;
@@ -265,10 +310,20 @@ impl RepeatLoop {
                 }
                 Err(error) => error,
             };
-            events::scheduled_run_not_started(job.mutex.name(), Duration::from_secs(time.time), &error);
+            events::scheduled_run_not_started(
+                job.mutex.name(),
+                Duration::from_secs(time.time),
+                &error,
+            );
 
-            let is_final =
-                matches!(error, Error::Taken { .. } | Error::NoQuorum { is_job_in_doubt: true, .. });
+            let is_final = matches!(
+                error,
+                Error::Taken { .. }
+                    | Error::NoQuorum {
+                        is_job_in_doubt: true,
+                        ..
+                    }
+            );
             if is_final || job.time_until_next().unwrap_or_default() <= pause {
                 return Ok(None);
             }
@@ -287,7 +342,12 @@ impl RepeatLoop {
     }
 
     /// As [`Once::begin`]. Also returns `None` after the stop.
-    async fn call(&self, job: &Once, time: ScheduledTime, is_first: bool) -> Result<Option<Turn>, Error> {
+    async fn call(
+        &self,
+        job: &Once,
+        time: ScheduledTime,
+        is_first: bool,
+    ) -> Result<Option<Turn>, Error> {
         if is_first && self.unless_stopped(self.was_missed(job, time)).await? != Some(true) {
             return Ok(None);
         }
@@ -306,10 +366,15 @@ impl RepeatLoop {
         Ok(turn)
     }
 
-    /// True if the loop must make up for `time`, its first. It does not if the job or its schedule is new.
+    /// True if the loop must make up for `time`, its first. It does not if the job or its schedule
+    /// is new.
     async fn was_missed(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
         let records = job.clone().run_if_unknown(true).records()?;
-        if let JobStatus::Due(Due { missed_since: Some(missed_since), .. }) = records.query(None).await? {
+        if let JobStatus::Due(Due {
+            missed_since: Some(missed_since),
+            ..
+        }) = records.query(None).await?
+        {
             events::job_due(&self.labels, missed_since);
             return Ok(true);
         }
@@ -321,9 +386,12 @@ impl RepeatLoop {
                 events::job_due(&self.labels, known.due.as_secs());
             }
             _ => {
-                // This lets operators see the schedule before its first run. It may fail, like any note.
+                // This lets operators see the schedule before its first run. It may fail, like any
+                // note.
                 let writer = NoteWriter::for_job(&records, time);
-                let _ = writer.write(NoteKind::Planned, &format!("| {}", job.schedule_text)).await;
+                let _ = writer
+                    .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
+                    .await;
                 events::job_due(&self.labels, time.until);
             }
         }

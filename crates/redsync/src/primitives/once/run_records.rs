@@ -13,7 +13,9 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::lock::mutex::Mutex;
 use crate::node::{Holder, Look, NodeFault, Uptime};
-use crate::protocol::{Expiry, Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime};
+use crate::protocol::{
+    Expiry, Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime,
+};
 use crate::settings::AttemptConfig;
 use crate::wait::TryLimit;
 
@@ -31,8 +33,8 @@ pub(super) struct RunRecords {
     pub(super) engine: Arc<Engine>,
     pub(super) job: LockName,
     pub(super) rule: Rule,
-    /// The template for writing a record. The record's name and expiry depend on the time, and are set for
-    /// each write.
+    /// The template for writing a record. The record's name and expiry depend on the time, and are
+    /// set for each write.
     pub(super) config: AttemptConfig,
     pub(super) at_most_once: bool,
     /// What to do if no node can say whether the job has run. `None` for an error.
@@ -61,18 +63,18 @@ pub(super) struct Due {
     pub(super) guess: Option<Guess>,
 }
 
-/// Why a job runs although the nodes cannot say whether it already has, because they are new or lost their
-/// data.
+/// Why a job runs although the nodes cannot say whether it already has, because they are new or
+/// lost their data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Guess {
-    /// The nodes have been up since the current period began, by their clocks. The last run may have been
-    /// just before that.
+    /// The nodes have been up since the current period began, by their clocks. The last run may
+    /// have been just before that.
     NewPeriod,
     /// [`Once::run_if_unknown`](crate::Once::run_if_unknown) says so.
     RunIfUnknown,
-    /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until the job was
-    /// due in any case.
+    /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until
+    /// the job was due in any case.
     Waited,
     /// The job has a schedule, and the nodes have started since five minutes before its time.
     Restarted,
@@ -82,10 +84,11 @@ pub enum Guess {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) at: Instant,
-    /// Whether the nodes had a recent call on record at that time. `None` if they could not decide. This is
-    /// saved because later queries also see the caller's own call.
+    /// Whether the nodes had a recent call on record at that time. `None` if they could not decide.
+    /// This is saved because later queries also see the caller's own call.
     pub(super) is_called: Option<bool>,
-    /// True if the nodes could not decide at the real arrival. `at` is then the later time at which they can.
+    /// True if the nodes could not decide at the real arrival. `at` is then the later time at which
+    /// they can.
     pub(super) has_waited_out_doubt: bool,
 }
 
@@ -106,8 +109,8 @@ pub struct LastRun {
     pub holder: Holder,
     /// The latest that the job is due again, counted from now.
     pub due_in: Duration,
-    /// True if that run was under a schedule with other times. Either the schedule was edited, or two jobs have
-    /// the same name by mistake.
+    /// True if that run was under a schedule with other times. Either the schedule was edited, or
+    /// two jobs have the same name by mistake.
     pub has_other_schedule: bool,
 }
 
@@ -130,15 +133,26 @@ impl RunRecords {
             Rule::Period(period) => _ = period.mark_of(&settings.name, u64::MAX)?,
             Rule::Time(_) => _ = ScheduledTime::names(&settings.name)?,
         }
-        let (job, limit) = (settings.name.clone(), settings.options.wait.first_try(engine.clock.now()));
-        Ok(Self { engine, job, rule, config, at_most_once, runs_if_unknown, limit })
+        let (job, limit) = (
+            settings.name.clone(),
+            settings.options.wait.first_try(engine.clock.now()),
+        );
+        Ok(Self {
+            engine,
+            job,
+            rule,
+            config,
+            at_most_once,
+            runs_if_unknown,
+            limit,
+        })
     }
 
-    /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and learns whether
-    /// the job was due then.
+    /// Returns whether the job is due. A caller that holds the lock passes its `arrival`, and
+    /// learns whether the job was due then.
     ///
-    /// While the nodes cannot decide, a holder retries for one expiry. Any other caller retries until its
-    /// wait's deadline, if it has one.
+    /// While the nodes cannot decide, a holder retries for one expiry. Any other caller retries
+    /// until its wait's deadline, if it has one.
     pub(super) async fn query(&self, arrival: Option<Arrival>) -> Result<JobStatus, Error> {
         let began = self.engine.begin_call()?;
         let end = match arrival {
@@ -148,18 +162,34 @@ impl RunRecords {
         let query = || async {
             match self.query_connected(arrival).await {
                 // The doubt about a scheduled time never ends.
-                Err(Undecided { error, wait: Some(Duration::MAX), .. }) => Ok(Err(error)),
+                Err(Undecided {
+                    error,
+                    wait: Some(Duration::MAX),
+                    ..
+                }) => Ok(Err(error)),
                 queried => queried.map(Ok).map_err(|undecided| undecided.error),
             }
         };
         let end = self.limit.end().map_or(end, |limit| limit.min(end));
-        self.engine.with_retries(&self.config.settings, self.limit, end, query).await?
+        self.engine
+            .with_retries(&self.config.settings, self.limit, end, query)
+            .await?
     }
 
     /// As [`query`](Self::query), without a retry.
-    pub(super) async fn query_once(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
-        let connected = self.engine.connect_within(&self.config.settings, self.limit).await;
-        connected.map_err(|error| Undecided { error, wait: None, early_by: None })?;
+    pub(super) async fn query_once(
+        &self,
+        arrival: Option<Arrival>,
+    ) -> Result<JobStatus, Undecided> {
+        let connected = self
+            .engine
+            .connect_within(&self.config.settings, self.limit)
+            .await;
+        connected.map_err(|error| Undecided {
+            error,
+            wait: None,
+            early_by: None,
+        })?;
         self.query_connected(arrival).await
     }
 
@@ -179,7 +209,12 @@ impl RunRecords {
     /// Runs `query`, unless the limit comes first.
     pub(super) async fn in_time<T>(&self, query: impl Future<Output = T>) -> Option<T> {
         let clock = &*self.engine.clock;
-        until(clock, self.limit.end().map(|_| clock.now() + self.query_timeout()), query).await
+        until(
+            clock,
+            self.limit.end().map(|_| clock.now() + self.query_timeout()),
+            query,
+        )
+        .await
     }
 
     async fn query_connected(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
@@ -189,19 +224,33 @@ impl RunRecords {
         }
     }
 
-    /// The result of a query in which these `nodes` gave no vote. `doubt` is how long lost data prevents one.
+    /// The result of a query in which these `nodes` gave no vote. `doubt` is how long lost data
+    /// prevents one.
     pub(super) fn undecided(&self, nodes: Vec<NodeError>, doubt: Option<Duration>) -> Undecided {
-        let mut error = self.engine.no_quorum(Some(self.job.clone()), Operation::Lock, nodes);
-        if let Error::NoQuorum { is_job_in_doubt, .. } = &mut error {
+        let mut error = self
+            .engine
+            .no_quorum(Some(self.job.clone()), Operation::Lock, nodes);
+        if let Error::NoQuorum {
+            is_job_in_doubt, ..
+        } = &mut error
+        {
             *is_job_in_doubt = doubt.is_some();
         }
-        Undecided { error, wait: doubt, early_by: None }
+        Undecided {
+            error,
+            wait: doubt,
+            early_by: None,
+        }
     }
 
-    /// Writes the record of a run that started at `began` to a majority of nodes. Retries for one expiry.
+    /// Writes the record of a run that started at `began` to a majority of nodes. Retries for one
+    /// expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
         self.write_with_retries(began).await.map_err(|mut error| {
-            if let Error::NoQuorum { is_about_record, .. } = &mut error {
+            if let Error::NoQuorum {
+                is_about_record, ..
+            } = &mut error
+            {
                 *is_about_record = true;
             }
             error
@@ -210,17 +259,22 @@ impl RunRecords {
 
     async fn write_with_retries(&self, began: Instant) -> Result<(), Error> {
         let end = self.engine.begin_call()? + self.expiry();
-        let (rule, at_most_once, mut claim) = (self.rule, self.at_most_once, self.config.claim.clone());
+        let (rule, at_most_once, mut claim) =
+            (self.rule, self.at_most_once, self.config.claim.clone());
         if let Rule::Time(time) = rule {
-            claim.token = schedule_records::token_of(time, &claim.token, self.engine.clock.wall_micros())?;
+            claim.token =
+                schedule_records::token_of(time, &claim.token, self.engine.clock.wall_micros())?;
         }
         loop {
             let ago = self.engine.clock.now().saturating_since(began);
             if let Rule::Period(period) = rule {
                 claim.expiry = Expiry::new(period.mark_expiry(ago))?;
             }
-            let answers =
-                self.engine.broadcast(RequestKind::Acquire, self.engine.everyone(), self.timeout(), |node| {
+            let answers = self.engine.broadcast(
+                RequestKind::Acquire,
+                self.engine.everyone(),
+                self.timeout(),
+                |node| {
                     let (job, claim) = (self.job.clone(), claim.clone());
                     async move {
                         match rule {
@@ -228,23 +282,32 @@ impl RunRecords {
                                 period_records::write_on(&*node, &job, period, claim, ago).await
                             }
                             Rule::Time(time) => {
-                                schedule_records::write_on(&*node, &job, time, claim, at_most_once).await
+                                schedule_records::write_on(&*node, &job, time, claim, at_most_once)
+                                    .await
                             }
                         }
                     }
-                });
+                },
+            );
             let engine = Arc::clone(&self.engine);
-            // SAFETY RULE (protocol §12): a write does not count during a failover, while another server may
-            // answer for the node without the record.
+            // SAFETY RULE (protocol §12): a write does not count during a failover, while another
+            // server may answer for the node without the record.
             let on_reply = move |index: usize, returned| {
                 let wait = match returned? {
                     Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
                     Uptime::Contested(left) => Some(left),
                     Uptime::Unknown => None,
                 };
-                Err(NodeError::Withheld { node: engine.nodes[index].to_string(), wait })
+                Err(NodeError::Withheld {
+                    node: engine.nodes[index].to_string(),
+                    wait,
+                })
             };
-            let Err(error) = self.engine.await_majority(&self.job, answers, on_reply).await else {
+            let Err(error) = self
+                .engine
+                .await_majority(&self.job, answers, on_reply)
+                .await
+            else {
                 return Ok(());
             };
             self.engine.pause_before_retry(error, end).await?;
@@ -259,11 +322,13 @@ impl RunRecords {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
     }
 
-    /// A query takes two round trips. It gets some time even at the limit, because the caller may have the
-    /// lock.
+    /// A query takes two round trips. It gets some time even at the limit, because the caller may
+    /// have the lock.
     pub(super) fn query_timeout(&self) -> Duration {
-        let least = (self.engine.patience(&self.config.settings, self.limit) * 2).max(RequestTimeout::LEAST);
-        self.timeout().min(self.engine.time_until(self.limit.end()).max(least))
+        let least = (self.engine.patience(&self.config.settings, self.limit) * 2)
+            .max(RequestTimeout::LEAST);
+        self.timeout()
+            .min(self.engine.time_until(self.limit.end()).max(least))
     }
 
     pub(super) fn node_name(&self, index: usize) -> String {
@@ -272,13 +337,14 @@ impl RunRecords {
 }
 
 pub(super) fn clock_of(look: &Look) -> Result<u64, NodeFault> {
-    look.micros.ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))
+    look.micros
+        .ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))
 }
 
 pub(super) fn named<T>(name: Result<T, InvalidOption>) -> Result<T, NodeFault> {
     name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
 }
 
-/// How many requests a query or write sends to a node in sequence. Its time-out is this multiple of a
-/// request's.
+/// How many requests a query or write sends to a node in sequence. Its time-out is this multiple of
+/// a request's.
 const SEQUENTIAL_REQUESTS: u32 = 6;

@@ -1,8 +1,8 @@
 //! A schedule in its time zone, and its times.
 //!
-//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end of the gap,
-//! and one that they repeat counts the first time. A schedule with `*` for its minute or hour follows the
-//! clocks.
+//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end
+//! of the gap, and one that they repeat counts the first time. A schedule with `*` for its minute
+//! or hour follows the clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +29,15 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn parse(text: &str) -> Result<Self, InvalidOption> {
         let is_blank = |c: char| c.is_whitespace() || "\"'“”‘’\u{feff}".contains(c);
-        let words: Vec<&str> = text.split(is_blank).filter(|word| !word.is_empty()).collect();
-        let zone =
-            words.first().and_then(|word| word.strip_prefix("CRON_").unwrap_or(word).strip_prefix("TZ="));
+        let words: Vec<&str> = text
+            .split(is_blank)
+            .filter(|word| !word.is_empty())
+            .collect();
+        let zone = words.first().and_then(|word| {
+            word.strip_prefix("CRON_")
+                .unwrap_or(word)
+                .strip_prefix("TZ=")
+        });
         let (zone, fields) = match (zone, &words[..]) {
             // The zone had quotes around it.
             (Some(""), [_, zone, fields @ ..]) => (Some(*zone), fields),
@@ -40,18 +46,33 @@ impl Schedule {
         };
         let cron = Cron::parse(fields).map_err(invalid)?;
 
-        let hash = fnv_1a([zone.as_slice(), fields].concat().join(" ").to_lowercase().bytes());
+        let hash = fnv_1a(
+            [zone.as_slice(), fields]
+                .concat()
+                .join(" ")
+                .to_lowercase()
+                .bytes(),
+        );
         let text = match zone {
             Some(zone) => format!("TZ={zone} {}", fields.join(" ")),
             None => fields.join(" "),
         };
-        Ok(Self { cron, zone: zone_named(zone).map_err(invalid)?, hash, text: text.into() })
+        Ok(Self {
+            cron,
+            zone: zone_named(zone).map_err(invalid)?,
+            hash,
+            text: text.into(),
+        })
     }
 
     /// The time that a call at `now` belongs to.
     pub(super) fn time_of_call(&self, now: Duration) -> Result<ScheduledTime, InvalidOption> {
         let latest = self.latest(now)?;
-        if latest.is_early_for_next(now) { self.after(latest) } else { Ok(latest) }
+        if latest.is_early_for_next(now) {
+            self.after(latest)
+        } else {
+            Ok(latest)
+        }
     }
 
     /// The latest time that is not after `now`.
@@ -77,15 +98,23 @@ impl Schedule {
 
     /// The time that follows `time`.
     pub(super) fn after(&self, time: ScheduledTime) -> Result<ScheduledTime, InvalidOption> {
-        let until =
-            i64::try_from(time.until).ok().and_then(|until| self.first_from(until + 1)).ok_or_else(never)?;
-        Ok(ScheduledTime { time: time.until, until: until.unsigned_abs(), ..time })
+        let until = i64::try_from(time.until)
+            .ok()
+            .and_then(|until| self.first_from(until + 1))
+            .ok_or_else(never)?;
+        Ok(ScheduledTime {
+            time: time.until,
+            until: until.unsigned_abs(),
+            ..time
+        })
     }
 
     /// Returns `time` as the clocks of the schedule's zone show it.
     pub(super) fn local_time(&self, time: u64) -> String {
         let time = Timestamp::from_second(time.cast_signed()).unwrap_or_default();
-        time.to_zoned_datetime(self.zone.clone()).strftime("%a %F %T %Z").to_string()
+        time.to_zoned_datetime(self.zone.clone())
+            .strftime("%a %F %T %Z")
+            .to_string()
     }
 
     /// The first time at or after `from`.
@@ -94,7 +123,9 @@ impl Schedule {
         let offset_at = |second| Some(i64::from(self.zone.to_offset(at(second)?).seconds()));
         // What the clocks show is counted in seconds too, as if it were UTC.
         let first_match = |shown| {
-            let found = self.cron.first_from(TimeZone::UTC.to_datetime(at(shown)?))?;
+            let found = self
+                .cron
+                .first_from(TimeZone::UTC.to_datetime(at(shown)?))?;
             Some(TimeZone::UTC.to_timestamp(found).ok()?.as_second())
         };
         let mut start = from;
@@ -107,10 +138,19 @@ impl Schedule {
             {
                 let change = change.timestamp().as_second();
                 let shown_before = change + offset_at(change - 1)?;
-                shown = if change == start { shown_before } else { shown.max(shown_before) };
+                shown = if change == start {
+                    shown_before
+                } else {
+                    shown.max(shown_before)
+                };
             }
             let time = start.max(first_match(shown)? - offset);
-            match self.zone.following(at(start)?).next().map(|change| change.timestamp().as_second()) {
+            match self
+                .zone
+                .following(at(start)?)
+                .next()
+                .map(|change| change.timestamp().as_second())
+            {
                 Some(change) if change <= time => start = change,
                 _ => return Some(time),
             }
@@ -121,8 +161,8 @@ impl Schedule {
 
 /// The zone of this name, else that of the variable TZ, else the system's, else UTC.
 ///
-/// The system's database comes first, because cron follows it and it gets updates. The bundled one serves
-/// containers that have none, or only a part.
+/// The system's database comes first, because cron follows it and it gets updates. The bundled one
+/// serves containers that have none, or only a part.
 fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
     const ADVICE: &str = "write a name such as Europe/Berlin";
     let bundled = |name: &str| TimeZoneDatabase::bundled().get(name);
@@ -135,8 +175,8 @@ fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
             Err(format!("{name:?} in TZ is not a regular file; {ADVICE}"))
         }
         (None, Some(name)) => {
-            let zone =
-                TimeZone::try_system().or_else(|_| bundled(name.to_string_lossy().trim_start_matches(':')));
+            let zone = TimeZone::try_system()
+                .or_else(|_| bundled(name.to_string_lossy().trim_start_matches(':')));
             zone.map_err(|_| format!("the time zone {name:?} in TZ is unknown; {ADVICE}"))
         }
         (None, None) => Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
@@ -163,13 +203,23 @@ mod tests {
     /// The latest time at `now`, and the `count` times after it, in UTC.
     fn times(text: &str, now: &str, count: usize) -> Vec<String> {
         let schedule = Schedule::parse(text).unwrap();
-        let now = format!("{now}Z").parse::<Timestamp>().unwrap().as_second().unsigned_abs();
+        let now = format!("{now}Z")
+            .parse::<Timestamp>()
+            .unwrap()
+            .as_second()
+            .unsigned_abs();
         let times = std::iter::successors(schedule.latest(Duration::from_secs(now)).ok(), |time| {
             schedule.after(*time).ok()
         });
-        let shown =
-            |time: ScheduledTime| Timestamp::from_second(time.time.cast_signed()).unwrap().to_string();
-        times.take(count + 1).map(|time| shown(time).trim_end_matches(":00Z").to_owned()).collect()
+        let shown = |time: ScheduledTime| {
+            Timestamp::from_second(time.time.cast_signed())
+                .unwrap()
+                .to_string()
+        };
+        times
+            .take(count + 1)
+            .map(|time| shown(time).trim_end_matches(":00Z").to_owned())
+            .collect()
     }
 
     #[test]
@@ -180,41 +230,84 @@ mod tests {
             ("@daily", "2027-03-10T00:00", "2027-03-11T00:00"),
             ("@WEEKLY", "2027-03-07T00:00", "2027-03-14T00:00"),
             ("0 12 * * *", "2027-03-10T12:00", "2027-03-11T12:00"),
-            ("\t“00  6 * * 7”\r\n", "2027-03-07T06:00", "2027-03-14T06:00"),
+            (
+                "\t“00  6 * * 7”\r\n",
+                "2027-03-07T06:00",
+                "2027-03-14T06:00",
+            ),
             ("0 18 * * Sat-sun", "2027-03-07T18:00", "2027-03-13T18:00"),
             ("0 0 1 JAN,july ?", "2027-01-01T00:00", "2027-07-01T00:00"),
             ("0 0 31 * *", "2027-01-31T00:00", "2027-03-31T00:00"),
-            ("5-50/20,59 9/2 * * *", "2027-03-10T11:59", "2027-03-10T13:05"),
+            (
+                "5-50/20,59 9/2 * * *",
+                "2027-03-10T11:59",
+                "2027-03-10T13:05",
+            ),
             ("0 0 9 * 5", "2027-03-09T00:00", "2027-03-12T00:00"),
             ("0 0 */2 * 1", "2027-03-01T00:00", "2027-03-15T00:00"),
             ("0 0 29 2 */7", "2004-02-29T00:00", "2032-02-29T00:00"),
-            ("30 */5 * * * *", "2027-03-10T11:55:30Z", "2027-03-10T12:00:30Z"),
+            (
+                "30 */5 * * * *",
+                "2027-03-10T11:55:30Z",
+                "2027-03-10T12:00:30Z",
+            ),
         ] {
-            assert_eq!(times(&format!("TZ=UTC {text}"), now, 1), [latest, next], "{text}");
+            assert_eq!(
+                times(&format!("TZ=UTC {text}"), now, 1),
+                [latest, next],
+                "{text}"
+            );
         }
-        assert_eq!(times("CRON_TZ='Asia/Kolkata' @daily", now, 0), ["2027-03-09T18:30"]);
+        assert_eq!(
+            times("CRON_TZ='Asia/Kolkata' @daily", now, 0),
+            ["2027-03-09T18:30"]
+        );
     }
 
     #[test]
     fn a_fixed_time_comes_once_when_the_clocks_change_and_a_star_follows_them() {
         for (text, now, expected) in [
-            ("30 2 * * *", "2027-03-27T12:00", ["2027-03-27T01:30", "2027-03-28T01:00", "2027-03-29T00:30"]),
-            ("30 2 * * *", "2027-03-28T01:00", ["2027-03-28T01:00", "2027-03-29T00:30", "2027-03-30T00:30"]),
+            (
+                "30 2 * * *",
+                "2027-03-27T12:00",
+                ["2027-03-27T01:30", "2027-03-28T01:00", "2027-03-29T00:30"],
+            ),
+            (
+                "30 2 * * *",
+                "2027-03-28T01:00",
+                ["2027-03-28T01:00", "2027-03-29T00:30", "2027-03-30T00:30"],
+            ),
             (
                 "0,30 2,3 * * *",
                 "2027-03-28T01:10",
                 ["2027-03-28T01:00", "2027-03-28T01:30", "2027-03-29T00:00"],
             ),
-            ("30 2 * * *", "2027-10-31T01:45", ["2027-10-31T00:30", "2027-11-01T01:30", "2027-11-02T01:30"]),
-            ("0 2,3 * * *", "2027-10-31T01:00", ["2027-10-31T00:00", "2027-10-31T02:00", "2027-11-01T01:00"]),
-            ("@hourly", "2027-10-31T00:00", ["2027-10-31T00:00", "2027-10-31T01:00", "2027-10-31T02:00"]),
+            (
+                "30 2 * * *",
+                "2027-10-31T01:45",
+                ["2027-10-31T00:30", "2027-11-01T01:30", "2027-11-02T01:30"],
+            ),
+            (
+                "0 2,3 * * *",
+                "2027-10-31T01:00",
+                ["2027-10-31T00:00", "2027-10-31T02:00", "2027-11-01T01:00"],
+            ),
+            (
+                "@hourly",
+                "2027-10-31T00:00",
+                ["2027-10-31T00:00", "2027-10-31T01:00", "2027-10-31T02:00"],
+            ),
             (
                 "*/60 2 * * *",
                 "2027-03-27T12:00",
                 ["2027-03-27T01:00", "2027-03-29T00:00", "2027-03-30T00:00"],
             ),
         ] {
-            assert_eq!(times(&format!("TZ=Europe/Berlin {text}"), now, 2), expected, "{text} at {now}");
+            assert_eq!(
+                times(&format!("TZ=Europe/Berlin {text}"), now, 2),
+                expected,
+                "{text} at {now}"
+            );
         }
     }
 
@@ -223,7 +316,10 @@ mod tests {
         for (text, said) in [
             ("", "it has 0 fields"),
             ("30 2 * * * root backup", "it has 7 fields"),
-            ("60 2 * * *", "the minute is \"60\", but a value must be from 0 to 59"),
+            (
+                "60 2 * * *",
+                "the minute is \"60\", but a value must be from 0 to 59",
+            ),
             ("0 22-2 * * *", "the hour is \"22-2\", but a range"),
             ("0 0 L * *", "the day of month is"),
             ("0 0 1 0 *", "the month is"),
@@ -231,20 +327,31 @@ mod tests {
             ("*/0 * * * * *", "the second is \"*/0\", but a step"),
             ("1,,2 * * * *", "the minute is"),
             ("@reboot", "names no times"),
-            ("TZ=Europe/Berln @daily", "time zone \"Europe/Berln\" is unknown"),
+            (
+                "TZ=Europe/Berln @daily",
+                "time zone \"Europe/Berln\" is unknown",
+            ),
             ("0 0 30 2 *", "never comes"),
             ("TZ=Europe/Berlin * 2 25-31 3 */7", "never comes"),
         ] {
-            let error =
-                Schedule::parse(text).and_then(|schedule| schedule.latest(Duration::from_secs(1 << 31)));
-            assert!(error.as_ref().is_err_and(|error| error.to_string().contains(said)), "{text}: {error:?}");
+            let error = Schedule::parse(text)
+                .and_then(|schedule| schedule.latest(Duration::from_secs(1 << 31)));
+            assert!(
+                error
+                    .as_ref()
+                    .is_err_and(|error| error.to_string().contains(said)),
+                "{text}: {error:?}"
+            );
         }
     }
 
     #[test]
     fn the_hash_is_the_same_in_all_versions_and_for_other_blanks() {
         let hash = |text| Schedule::parse(text).unwrap().hash;
-        assert_eq!([hash("30 2 * * mon"), hash(" 30\t2 *  * MON")], [0x6861_3fb2; 2]);
+        assert_eq!(
+            [hash("30 2 * * mon"), hash(" 30\t2 *  * MON")],
+            [0x6861_3fb2; 2]
+        );
         assert_ne!(hash("30 2 * * mon"), hash("TZ=UTC 30 2 * * mon"));
     }
 }

@@ -5,35 +5,53 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::run_records::{Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, clock_of, named};
+use super::run_records::{
+    Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, clock_of, named,
+};
 use crate::engine::broadcast::uptime_if;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
-use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, Uptime, drawn_token, this_process};
-use crate::protocol::{Expiry, JobVote, LockName, OwnerLabel, Payload, ScheduledRuns, ScheduledTime, Token};
+use crate::node::{
+    Acquired, Claim, Holder, Node, NodeFault, Succession, Uptime, drawn_token, this_process,
+};
+use crate::protocol::{
+    Expiry, JobVote, LockName, OwnerLabel, Payload, ScheduledRuns, ScheduledTime, Token,
+};
 
 impl RunRecords {
     pub(super) async fn query_time(&self, time: ScheduledTime) -> Result<JobStatus, Undecided> {
         let (quorum, is_guarded) = (self.engine.quorum, self.config.settings.restart_guard);
-        let mut answers =
-            self.engine.broadcast(RequestKind::Look, self.engine.everyone(), self.query_timeout(), |node| {
+        let mut answers = self.engine.broadcast(
+            RequestKind::Look,
+            self.engine.everyone(),
+            self.query_timeout(),
+            |node| {
                 let (job, clock) = (self.job.clone(), Arc::clone(&self.engine.clock));
                 async move {
                     let began = clock.now();
                     let stored = NodeRecords::read(&*node, &job).await?;
-                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between
-                    // then shows in the uptime. In a cluster, each name may be on another server.
-                    let (one, other) =
-                        tokio::try_join!(node.uptime(&stored.names[0]), node.uptime(&stored.names[1]))?;
+                    // SAFETY RULE (protocol §12): read the uptime after the records. A restart in
+                    // between then shows in the uptime. In a cluster, each name may be on another
+                    // server.
+                    let (one, other) = tokio::try_join!(
+                        node.uptime(&stored.names[0]),
+                        node.uptime(&stored.names[1])
+                    )?;
                     let took = clock.now().saturating_since(began);
                     Ok((stored, least_of([one, other], took, is_guarded)))
                 }
-            });
+            },
+        );
         let (mut votes, mut errors, mut early) = (Vec::new(), Vec::new(), Vec::new());
-        let mut due = Due { time: Duration::from_secs(time.time), ..Due::default() };
+        let mut due = Due {
+            time: Duration::from_secs(time.time),
+            ..Due::default()
+        };
         let mut is_uptime_hidden = false;
         while let Some((index, returned)) = answers.next().await {
-            let Ok((stored, uptime)) = returned.map_err(|error| errors.push(error)) else { continue };
+            let Ok((stored, uptime)) = returned.map_err(|error| errors.push(error)) else {
+                continue;
+            };
             let node = self.node_name(index);
             if let Some(source) = stored.record_of_the_future(time) {
                 errors.push(NodeError::Failed { node, source });
@@ -41,7 +59,10 @@ impl RunRecords {
             }
             let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
                 early.push(time.too_early_by(stored.clock, self.at_most_once));
-                errors.push(NodeError::Failed { node, source: behind(time, stored.clock) });
+                errors.push(NodeError::Failed {
+                    node,
+                    source: behind(time, stored.clock),
+                });
                 continue;
             };
             if let JobVote::Unknown { .. } = vote {
@@ -64,35 +85,57 @@ impl RunRecords {
         if votes.len() < quorum.majority() {
             early.sort_unstable();
             let early_by = early.get(quorum.majority() - votes.len() - 1).copied();
-            return Err(Undecided { early_by, ..self.undecided(errors, None) });
+            return Err(Undecided {
+                early_by,
+                ..self.undecided(errors, None)
+            });
         }
         let guess = match self.runs_if_unknown {
             Some(true) => Guess::RunIfUnknown,
             Some(false) => return Ok(JobStatus::Done(None)),
             None if JobVote::is_presumed_due(&votes, quorum) => Guess::Restarted,
-            None => return Err(self.undecided(errors, (!is_uptime_hidden).then_some(Duration::MAX))),
+            None => {
+                return Err(self.undecided(errors, (!is_uptime_hidden).then_some(Duration::MAX)));
+            }
         };
-        Ok(JobStatus::Due(Due { guess: Some(guess), ..due }))
+        Ok(JobStatus::Due(Due {
+            guess: Some(guess),
+            ..due
+        }))
     }
 
-    /// Waits until the nodes accept a run that is `early_by` their clocks. `None` if the clocks differ by
-    /// more than the tolerance, or if the caller's wait ends first.
+    /// Waits until the nodes accept a run that is `early_by` their clocks. `None` if the clocks
+    /// differ by more than the tolerance, or if the caller's wait ends first.
     pub(super) async fn wait_for_clocks(&self, early_by: Duration) -> Option<()> {
-        let (Rule::Time(time), now) = (self.rule, self.engine.clock.now()) else { return None };
-        let is_in_time = self.config.options().wait.end(now).is_none_or(|end| now + early_by < end);
+        let (Rule::Time(time), now) = (self.rule, self.engine.clock.now()) else {
+            return None;
+        };
+        let is_in_time = self
+            .config
+            .options()
+            .wait
+            .end(now)
+            .is_none_or(|end| now + early_by < end);
         let is_tolerated = early_by + time.lead(self.at_most_once) <= ScheduledTime::TOLERANCE;
-        (is_in_time && is_tolerated).then(|| self.engine.clock.sleep_until(now + early_by))?.await;
+        (is_in_time && is_tolerated)
+            .then(|| self.engine.clock.sleep_until(now + early_by))?
+            .await;
         Some(())
     }
 
     /// How long until this machine's wall clock shows `time`.
     fn time_until(&self, time: u64) -> Duration {
-        Duration::from_secs(time).saturating_sub(Duration::from_micros(self.engine.clock.wall_micros()))
+        Duration::from_secs(time)
+            .saturating_sub(Duration::from_micros(self.engine.clock.wall_micros()))
     }
 
     fn last_run(&self, mut stored: NodeRecords, call: ScheduledTime) -> Option<LastRun> {
         let (index, last) = ScheduledTime::latest(stored.runs)?;
-        let next = if last.schedule == call.schedule { last.until.max(call.until) } else { call.until };
+        let next = if last.schedule == call.schedule {
+            last.until.max(call.until)
+        } else {
+            call.until
+        };
         let has_other_times = (last.time, last.until) != (call.time, call.until);
         Some(LastRun {
             holder: stored.holders[index].take()?,
@@ -117,12 +160,20 @@ impl NodeRecords {
         let (one, other) = tokio::try_join!(node.inspect(&names[0]), node.inspect(&names[1]))?;
         let clock = Duration::from_micros(clock_of(&one)?.max(clock_of(&other)?));
         let holders = [one.holder, other.holder];
-        let runs = holders.each_ref().map(|holder| ScheduledTime::in_payload(holder.as_ref()?.payload()?));
-        Ok(Self { names, holders, runs, clock })
+        let runs = holders
+            .each_ref()
+            .map(|holder| ScheduledTime::in_payload(holder.as_ref()?.payload()?));
+        Ok(Self {
+            names,
+            holders,
+            runs,
+            clock,
+        })
     }
 
-    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was written under
-    /// a wrong clock, and would make all calls until its time skip the job in silence.
+    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was
+    /// written under a wrong clock, and would make all calls until its time skip the job in
+    /// silence.
     fn record_of_the_future(&self, call: ScheduledTime) -> Option<NodeFault> {
         let (index, last) = ScheduledTime::latest(self.runs)?;
         let limit = self.clock.max(Duration::from_secs(call.time)) + ScheduledTime::TOLERANCE;
@@ -136,7 +187,8 @@ impl NodeRecords {
     }
 }
 
-/// The shorter of two uptimes, as it was `ago`. Without the restart guard, a node need not have one.
+/// The shorter of two uptimes, as it was `ago`. Without the restart guard, a node need not have
+/// one.
 fn least_of(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
     let mut least = None;
     for uptime in uptimes {
@@ -152,12 +204,23 @@ fn least_of(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
 }
 
 /// The token of a record of `time`, with the owner of the lock's token `like`.
-pub(super) fn token_of(time: ScheduledTime, like: &Token, wall_micros: u64) -> Result<Token, Error> {
-    let owner = like.owner().and_then(|owner| OwnerLabel::new(owner).ok()).unwrap_or_else(this_process);
-    Ok(drawn_token(&owner, wall_micros / 1_000, false).with_payload(&Payload::new(time.payload())?))
+pub(super) fn token_of(
+    time: ScheduledTime,
+    like: &Token,
+    wall_micros: u64,
+) -> Result<Token, Error> {
+    let owner = like
+        .owner()
+        .and_then(|owner| OwnerLabel::new(owner).ok())
+        .unwrap_or_else(this_process);
+    Ok(
+        drawn_token(&owner, wall_micros / 1_000, false)
+            .with_payload(&Payload::new(time.payload())?),
+    )
 }
 
-/// Writes the record of `time` to one node. A node that has this time or a later one keeps its records.
+/// Writes the record of `time` to one node. A node that has this time or a later one keeps its
+/// records.
 pub(super) async fn write_on(
     node: &dyn Node,
     job: &LockName,
@@ -167,7 +230,12 @@ pub(super) async fn write_on(
 ) -> Result<Uptime, NodeFault> {
     // Again if the late write of another caller takes the name first.
     for _ in 0..3 {
-        let NodeRecords { names, holders, runs, clock } = NodeRecords::read(node, job).await?;
+        let NodeRecords {
+            names,
+            holders,
+            runs,
+            clock,
+        } = NodeRecords::read(node, job).await?;
         if !time.too_early_by(clock, at_most_once).is_zero() {
             return Err(behind(time, clock));
         }
@@ -176,15 +244,25 @@ pub(super) async fn write_on(
             return uptime_if(node.may_fail_over(), node, &names[latest]).await;
         };
         if let (Some(older), Some(_)) = (&holders[place], runs[place]) {
-            node.release(&names[place], &named(Token::from_text(older.token()))?, Succession::HandOver)
-                .await?;
+            node.release(
+                &names[place],
+                &named(Token::from_text(older.token()))?,
+                Succession::HandOver,
+            )
+            .await?;
         }
-        (claim.name, claim.expiry) = (names[place].clone(), named(Expiry::new(time.record_expiry(clock)))?);
+        (claim.name, claim.expiry) = (
+            names[place].clone(),
+            named(Expiry::new(time.record_expiry(clock)))?,
+        );
         if let Acquired::Granted(_) = node.acquire(&claim).await? {
             return uptime_if(node.may_fail_over(), node, &claim.name).await;
         }
     }
-    Err(NodeFault::refused("NAME", "another key has the name of the job's record"))
+    Err(NodeFault::refused(
+        "NAME",
+        "another key has the name of the job's record",
+    ))
 }
 
 /// The fault of a node whose `clock` is too far before `time`.

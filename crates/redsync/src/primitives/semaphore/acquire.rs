@@ -1,8 +1,8 @@
 //! Acquiring a semaphore's slots (protocol §15).
 //!
-//! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door, it
-//! collects free slots, and then it releases the door. So callers get slots in the order of arrival, and two
-//! callers never wait for each other's slots.
+//! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door,
+//! it collects free slots, and then it releases the door. So callers get slots in the order of
+//! arrival, and two callers never wait for each other's slots.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,17 +52,25 @@ impl PermitAcquisition {
     ) -> Result<Self, Error> {
         let slots = Slots::new(slots)?;
         if !(1..=slots.number()).contains(&permits) {
-            let reason = format!("{permits} is not between 1 and the number of slots, {}", slots.number());
+            let reason = format!(
+                "{permits} is not between 1 and the number of slots, {}",
+                slots.number()
+            );
             return Err(InvalidOption::new("permits", reason).into());
         }
         let mut options = mutex.options.clone();
         let call = MultiLockCall::begin(&mutex.redsync.waiters, caller, &mut options)?;
         let mut slot = mutex.checked(options.clone())?;
-        // The door is renewed without limit and released without delay, and a caller that loses it just
-        // starts again. So its expiry can be short, which limits how long a crashed caller blocks the others.
+        // The door is renewed without limit and released without delay, and a caller that loses it
+        // just starts again. So its expiry can be short, which limits how long a crashed caller
+        // blocks the others.
         let is_short = slot.expiry() <= MAX_DOOR_EXPIRY;
         let door = LockOptions {
-            expiry: if is_short { options.expiry } else { MAX_DOOR_EXPIRY },
+            expiry: if is_short {
+                options.expiry
+            } else {
+                MAX_DOOR_EXPIRY
+            },
             // Keeps the request time-out the same as for a slot.
             timeout_factor: match is_short {
                 true => options.timeout_factor,
@@ -105,29 +113,36 @@ impl PermitAcquisition {
                 return self.try_acquire().await;
             }
             WaitMode::Polling(_) => {
-                let reason = "callers of a semaphore wait in the queue; set a time, or use try_acquire";
+                let reason =
+                    "callers of a semaphore wait in the queue; set a time, or use try_acquire";
                 return self.end(Err(InvalidOption::new("wait", reason).into()));
             }
         }
-        let collected = self.with_capacity_lease(self.collect(), self.call.end).await;
+        let collected = self
+            .with_capacity_lease(self.collect(), self.call.end)
+            .await;
         self.end(collected)
     }
 
-    /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is free.
+    /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is
+    /// free.
     pub(super) async fn try_acquire(mut self) -> Result<Guards, Error> {
         (self.is_try, self.call.limit) = (true, TryLimit::None);
-        let tried = self.with_capacity_lease(self.take_free(), Some(self.call.began)).await;
+        let tried = self
+            .with_capacity_lease(self.take_free(), Some(self.call.began))
+            .await;
         self.end(tried)
     }
 
-    /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore has another
-    /// number of slots.
+    /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore
+    /// has another number of slots.
     async fn with_capacity_lease(
         &self,
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
         until: Option<Instant>,
     ) -> Result<Guards, Error> {
-        let span = tracing::debug_span!("acquire", semaphore = %crate::events::Shown(&self.slot.name));
+        let span =
+            tracing::debug_span!("acquire", semaphore = %crate::events::Shown(&self.slot.name));
         let both = async {
             tokio::select! {
                 biased;
@@ -152,7 +167,8 @@ impl PermitAcquisition {
             }
             collected = &mut collecting => match collected {
                 Ok(held) => renewing.await.map(|()| held),
-                // A mismatch in the number of slots is the more useful error, so it takes precedence.
+                // A mismatch in the number of slots is the more useful error, so it takes
+                // precedence.
                 Err(taken @ Error::Taken { .. }) => {
                     Err(renewing.await.err().filter(|error| error.kind() == ErrorKind::Invalid).unwrap_or(taken))
                 }
@@ -183,9 +199,12 @@ impl PermitAcquisition {
         let name = self.slot.name.clone();
         match error {
             Error::Taken { .. } => self.taken(),
-            Error::NoQuorum { operation, total, nodes, .. } => {
-                Error::no_quorum(Some(name), operation, total, nodes)
-            }
+            Error::NoQuorum {
+                operation,
+                total,
+                nodes,
+                ..
+            } => Error::no_quorum(Some(name), operation, total, nodes),
             error => error,
         }
     }
@@ -197,8 +216,10 @@ impl PermitAcquisition {
 
     async fn collect(&self) -> Result<Guards, Error> {
         if !self.call.is_contended(&self.door) {
-            let (door, (held, failure)) =
-                tokio::join!(self.call.attempt(&self.door), self.attempt_slots(self.random_slots()));
+            let (door, (held, failure)) = tokio::join!(
+                self.call.attempt(&self.door),
+                self.attempt_slots(self.random_slots())
+            );
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
@@ -220,18 +241,19 @@ impl PermitAcquisition {
         }
     }
 
-    /// Waits in the queues of all slots that are not in `held`, until the caller has enough. Returns `None`
-    /// if it has lost the door or a slot meanwhile.
+    /// Waits in the queues of all slots that are not in `held`, until the caller has enough.
+    /// Returns `None` if it has lost the door or a slot meanwhile.
     ///
-    /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers could each
-    /// keep what the other needs.
+    /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers
+    /// could each keep what the other needs.
     async fn collect_behind(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         if self.slots.number() > SCAN_THRESHOLD {
-            // With many slots, one is often free. A scan finds it sooner than entering every queue would.
+            // With many slots, one is often free. A scan finds it sooner than entering every queue
+            // would.
             self.scan_for_free(&mut held, &mut Vec::new()).await;
         }
-        // If the deadline leaves the nodes too little time to reply, report `Taken`, not `NoQuorum`. They
-        // have just granted the door.
+        // If the deadline leaves the nodes too little time to reply, report `Taken`, not
+        // `NoQuorum`. They have just granted the door.
         let is_cut_short = self.call.time_left() < self.slot.timeout();
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
@@ -250,7 +272,9 @@ impl PermitAcquisition {
                 never = held.extend_while_waiting() => match never {},
             };
             let Some(Ok(granted)) = ended else {
-                return Err(Error::Runtime { reason: "a task that waited for a slot has ended".into() });
+                return Err(Error::Runtime {
+                    reason: "a task that waited for a slot has ended".into(),
+                });
             };
             held.push(granted.map_err(|error| match error {
                 Error::NoQuorum { .. } if is_cut_short && error.remedy().is_none() => self.taken(),
@@ -266,8 +290,8 @@ impl PermitAcquisition {
         Ok(Some(held))
     }
 
-    /// Takes free slots without queueing. Retries after a split vote, in which simultaneous callers each got
-    /// only a part.
+    /// Takes free slots without queueing. Retries after a split vote, in which simultaneous callers
+    /// each got only a part.
     async fn take_free(&self) -> Result<Guards, Error> {
         let mut split_vote = SplitVote::begin(&self.call.engine, &self.slot, None);
         loop {
@@ -280,10 +304,13 @@ impl PermitAcquisition {
             let race = *split_vote.race();
             let may_block_rival = held.iter().len() > 0 || race.is_repeated();
             held.undo_within(Duration::MAX).await;
-            // Slots of later callers may become free, because those callers yield. So may this caller's own,
-            // which `is_later` includes.
+            // Slots of later callers may become free, because those callers yield. So may this
+            // caller's own, which `is_later` includes.
             let is_later = |holder: &Holder| race.precedes(holder.token());
-            let closed = holders.iter().filter(|holder| !holder.as_ref().is_some_and(is_later)).count();
+            let closed = holders
+                .iter()
+                .filter(|holder| !holder.as_ref().is_some_and(is_later))
+                .count();
             let is_split = may_block_rival && closed + self.permits <= self.slots.number() as usize;
             if failure.is_some() || !is_split || !split_vote.pause().await {
                 return Err(failure.unwrap_or_else(|| self.taken()));
@@ -306,10 +333,14 @@ impl PermitAcquisition {
         chosen.iter().map(|slot| slot as u32).collect()
     }
 
-    /// Scans for free slots, and attempts only as many as are missing, so that it takes none that another
-    /// caller could use. Returns the first error other than `Taken`. Fills `holders` for the slots that were
-    /// not free in the last scan.
-    async fn scan_for_free(&self, held: &mut Guards, holders: &mut Vec<Option<Holder>>) -> Option<Error> {
+    /// Scans for free slots, and attempts only as many as are missing, so that it takes none that
+    /// another caller could use. Returns the first error other than `Taken`. Fills `holders` for
+    /// the slots that were not free in the last scan.
+    async fn scan_for_free(
+        &self,
+        held: &mut Guards,
+        holders: &mut Vec<Option<Holder>>,
+    ) -> Option<Error> {
         let mut failure = None;
         for _ in 0..MAX_SCANS {
             let missing = self.permits - held.iter().len();
@@ -318,7 +349,10 @@ impl PermitAcquisition {
             }
             let mut queries = JoinSet::new();
             for slot in 0..self.slots.number() {
-                let (engine, name) = (Arc::clone(&self.call.engine), self.slot.name.slot(slot).ok()?);
+                let (engine, name) = (
+                    Arc::clone(&self.call.engine),
+                    self.slot.name.slot(slot).ok()?,
+                );
                 let timeout = self.slot.timeout().min(self.call.time_left());
                 queries.spawn(async move { (slot, query_state(&engine, name, timeout).await) });
             }
@@ -336,14 +370,20 @@ impl PermitAcquisition {
             }
             let chosen = index::sample(&mut rand::rng(), free.len(), missing);
             // Others may have been faster.
-            let (granted, failed) = self.attempt_slots(chosen.iter().map(|at| free[at]).collect()).await;
-            granted.into_vec().into_iter().for_each(|guard| held.push(guard));
+            let (granted, failed) = self
+                .attempt_slots(chosen.iter().map(|at| free[at]).collect())
+                .await;
+            granted
+                .into_vec()
+                .into_iter()
+                .for_each(|guard| held.push(guard));
             failure = failure.or(failed);
         }
         failure
     }
 
-    /// Attempts these slots concurrently. Returns those that it gets, and the first error other than `Taken`.
+    /// Attempts these slots concurrently. Returns those that it gets, and the first error other
+    /// than `Taken`.
     async fn attempt_slots(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
         let attempt = async |slot: u32| {
             let settings = self.slot.named(self.slot.name.slot(slot)?);
@@ -369,8 +409,12 @@ impl PermitAcquisition {
         &self,
         settings: Arc<Settings>,
     ) -> impl Future<Output = Result<Guard, Error>> + Send + 'static {
-        let (waiters, ticket, began, end) =
-            (Arc::clone(&self.call.waiters), self.call.ticket, self.call.began, self.call.end);
+        let (waiters, ticket, began, end) = (
+            Arc::clone(&self.call.waiters),
+            self.call.ticket,
+            self.call.began,
+            self.call.end,
+        );
         async move {
             let locked = wait_in_queue(&waiters, &settings, Some(ticket), began, end, &mut 0).await;
             locked.map_err(|error| match end {
@@ -386,9 +430,14 @@ async fn query_state(engine: &Arc<Engine>, name: LockName, timeout: Duration) ->
     let mut replies = engine.look(&name, engine.everyone(), timeout);
     let (mut holders, mut state) = (Vec::new(), LockState::Unknown);
     while !matches!(state, LockState::Free | LockState::Held(_)) {
-        let Some((_, answer)) = replies.next().await else { break };
+        let Some((_, answer)) = replies.next().await else {
+            break;
+        };
         holders.extend(answer.ok().map(|snapshot| snapshot.holder));
-        state = LockState::of(engine.quorum, &holders.iter().map(Option::as_ref).collect::<Vec<_>>());
+        state = LockState::of(
+            engine.quorum,
+            &holders.iter().map(Option::as_ref).collect::<Vec<_>>(),
+        );
     }
     engine.finish_in_background(false, replies.finish());
     state

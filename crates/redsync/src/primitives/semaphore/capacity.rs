@@ -1,7 +1,8 @@
 //! The lease that records how many slots a semaphore has.
 //!
-//! Its token is made from that number alone. So all callers with the same number renew one lease, and the
-//! nodes refuse any other number. No caller releases it: it expires after the last permit has ended.
+//! Its token is made from that number alone. So all callers with the same number renew one lease,
+//! and the nodes refuse any other number. No caller releases it: it expires after the last permit
+//! has ended.
 
 use std::sync::Arc;
 
@@ -26,18 +27,22 @@ impl CapacityLease {
     pub(super) fn of(settings: &Settings, slots: Slots) -> Result<Self, InvalidOption> {
         let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
-        // With a fence, a server renews the lease of the same token in one round trip. Without one, it needs
-        // two.
+        // With a fence, a server renews the lease of the same token in one round trip. Without one,
+        // it needs two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
-        Ok(Self { settings: settings.clone(), slots, claim })
+        Ok(Self {
+            settings: settings.clone(),
+            slots,
+            claim,
+        })
     }
 
     pub(super) fn claim(&self) -> Claim {
         self.claim.clone()
     }
 
-    /// Acquires or renews the lease on a majority of nodes. While too few answer, retries until `end`, or
-    /// else for one expiry.
+    /// Acquires or renews the lease on a majority of nodes. While too few answer, retries until
+    /// `end`, or else for one expiry.
     pub(super) async fn renew(
         &self,
         engine: &Arc<Engine>,
@@ -45,37 +50,54 @@ impl CapacityLease {
         limit: TryLimit,
     ) -> Result<(), Error> {
         let end = end.unwrap_or_else(|| engine.clock.now() + self.settings.expiry());
-        engine.with_retries(&self.settings, limit, end, || self.renew_once(engine, limit)).await
+        engine
+            .with_retries(&self.settings, limit, end, || {
+                self.renew_once(engine, limit)
+            })
+            .await
     }
 
-    /// Renews the lease three times in each expiry while a caller waits. Completes only if the nodes have
-    /// another number of slots.
+    /// Renews the lease three times in each expiry while a caller waits. Completes only if the
+    /// nodes have another number of slots.
     pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
         loop {
-            engine.clock.sleep_until(engine.clock.now() + self.settings.expiry() / 3).await;
+            engine
+                .clock
+                .sleep_until(engine.clock.now() + self.settings.expiry() / 3)
+                .await;
             // If too few nodes answer, the wait itself reports that.
             engine.connect(Some(&self.settings.name)).await;
-            if let Err(error @ Error::InvalidOption(_)) = self.renew_once(engine, TryLimit::None).await {
+            if let Err(error @ Error::InvalidOption(_)) =
+                self.renew_once(engine, TryLimit::None).await
+            {
                 return error;
             }
         }
     }
 
     async fn renew_once(&self, engine: &Arc<Engine>, limit: TryLimit) -> Result<(), Error> {
-        let timeout = self.settings.timeout().min(engine.time_for(&self.settings, limit));
+        let timeout = self
+            .settings
+            .timeout()
+            .min(engine.time_for(&self.settings, limit));
         let shared = Arc::clone(engine);
         let on_reply = move |index: usize, returned| match returned? {
             Acquired::Granted(_) => Ok(()),
-            Acquired::Taken(holder) => {
-                Err(NodeError::Taken { node: shared.nodes[index].to_string(), holder })
-            }
+            Acquired::Taken(holder) => Err(NodeError::Taken {
+                node: shared.nodes[index].to_string(),
+                holder,
+            }),
         };
         engine
-            .await_majority(&self.settings.name, engine.send_record(&self.claim, timeout), on_reply)
+            .await_majority(
+                &self.settings.name,
+                engine.send_record(&self.claim, timeout),
+                on_reply,
+            )
             .await
             .map_err(|error| {
-                // One node with another number is enough: two callers that start together may both fail to
-                // get a majority.
+                // One node with another number is enough: two callers that start together may both
+                // fail to get a majority.
                 let other = error.nodes().iter().find_map(|error| match error {
                     NodeError::Taken { holder, .. } => Slots::in_token(holder.token()),
                     _ => None,

@@ -18,7 +18,9 @@ pub(crate) fn real_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 pub(crate) fn file_id(path: &Path) -> Option<FileId> {
-    fs::symlink_metadata(path).ok().map(|file| (file.dev(), file.ino()))
+    fs::symlink_metadata(path)
+        .ok()
+        .map(|file| (file.dev(), file.ino()))
 }
 
 pub(crate) fn create_file(path: &Path, mode: u32) -> io::Result<()> {
@@ -28,8 +30,8 @@ pub(crate) fn create_file(path: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Creates a file under a temporary name, sets its mode, and then renames it. So another user never finds the
-/// file with a mode that denies access.
+/// Creates a file under a temporary name, sets its mode, and then renames it. So another user never
+/// finds the file with a mode that denies access.
 fn publish(path: &Path, mode: u32) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{:016x}", rand::random::<u64>()));
@@ -43,7 +45,11 @@ fn publish(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Creates an empty file with exactly this mode, whatever the umask.
 fn draft(path: &Path, mode: u32) -> io::Result<File> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
     file.set_permissions(Permissions::from_mode(mode))?;
     Ok(file)
 }
@@ -52,8 +58,8 @@ fn draft(path: &Path, mode: u32) -> io::Result<File> {
 pub(super) fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
     match rename_exclusively(from, to) {
         // Some file systems do not support this.
-        Err(error) if matches!(Errno::from_io_error(&error), Some(errno) if UNSUPPORTED.contains(&errno)) => {
-        }
+        Err(error) if matches!(Errno::from_io_error(&error), Some(errno) if UNSUPPORTED.contains(&errno)) =>
+            {}
         other => return other,
     }
     if fs::symlink_metadata(to).is_ok() {
@@ -68,15 +74,24 @@ pub(crate) fn other_names(file: &Path, found: &Metadata) -> Option<String> {
     }
     // All names of a file are below the topmost directory of its file system.
     let is_on_it = |dir: &&Path| fs::metadata(dir).is_ok_and(|dir| dir.dev() == found.dev());
-    let top = file.ancestors().skip(1).take_while(is_on_it).last().unwrap_or(Path::new("/"));
-    Some(format!("find {} -xdev -samefile {}", top.display(), file.display()))
+    let top = file
+        .ancestors()
+        .skip(1)
+        .take_while(is_on_it)
+        .last()
+        .unwrap_or(Path::new("/"));
+    Some(format!(
+        "find {} -xdev -samefile {}",
+        top.display(),
+        file.display()
+    ))
 }
 
 pub(crate) fn correct_mode(file: &Path, found: &Metadata, access: Access) -> io::Result<()> {
     let present = found.mode() & 0o777;
     let wanted = match access {
-        // Older versions of redsync created files that other users could read. If other users may write to a
-        // file, its owner shared it on purpose.
+        // Older versions of redsync created files that other users could read. If other users may
+        // write to a file, its owner shared it on purpose.
         Access::Private if present & 0o022 == 0 => present & 0o700,
         Access::Private => present,
         Access::Shared(mode) => mode,
@@ -91,13 +106,19 @@ pub(crate) fn correct_mode(file: &Path, found: &Metadata, access: Access) -> io:
 
 /// True for a full disk with blocks smaller than 4 KiB.
 ///
-/// SQLite extends `-shm`, which it maps, by writing one byte in each 4 KiB. The rest may be holes. If SQLite
-/// writes to a hole on a full disk, the kernel kills the process with SIGBUS.
+/// SQLite extends `-shm`, which it maps, by writing one byte in each 4 KiB. The rest may be holes.
+/// If SQLite writes to a hole on a full disk, the kernel kills the process with SIGBUS.
 pub(crate) fn is_too_full_to_map(directory: &Path) -> bool {
     const PAGE: u64 = 4_096;
     const SHARED_MEMORY: u64 = 64 * 1_024;
-    let Ok(disk) = rustix::fs::statvfs(directory) else { return false };
-    let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+    let Ok(disk) = rustix::fs::statvfs(directory) else {
+        return false;
+    };
+    let free = if rustix::process::geteuid().is_root() {
+        disk.f_bfree
+    } else {
+        disk.f_bavail
+    };
     (1..PAGE).contains(&disk.f_frsize) && disk.f_blocks > 0 && free * disk.f_frsize < SHARED_MEMORY
 }
 
@@ -105,8 +126,10 @@ pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Stri
     let me = rustix::process::geteuid();
     let around = fs::metadata(directory).ok()?;
     let is_sticky = around.mode() & 0o1000 != 0 && around.mode() & 0o022 != 0;
-    let foreign =
-        files.iter().filter_map(|file| fs::metadata(file).ok()).find(|file| file.uid() != me.as_raw());
+    let foreign = files
+        .iter()
+        .filter_map(|file| fs::metadata(file).ok())
+        .find(|file| file.uid() != me.as_raw());
     if cfg!(any(target_os = "linux", target_os = "android")) && is_sticky && foreign.is_some() {
         let directory = directory.display();
         return Some(format!(

@@ -1,11 +1,11 @@
-//! Creates and checks the directory of the store that all users of this machine share. Its parent, such as
-//! `/run/lock`, is writable by all users.
+//! Creates and checks the directory of the store that all users of this machine share. Its parent,
+//! such as `/run/lock`, is writable by all users.
 //!
-//! The first process creates a draft of the directory under another name, with all files in it, and renames
-//! it. So a directory with the right name is complete. All users may write to the files. Only the directory's
-//! owner may replace them, so no other user can put a link there that makes SQLite write elsewhere. Root
-//! takes the directory over; then only root may replace the files. The directory is neither sticky nor
-//! writable by all, so `fs.protected_regular` does not apply to it.
+//! The first process creates a draft of the directory under another name, with all files in it, and
+//! renames it. So a directory with the right name is complete. All users may write to the files.
+//! Only the directory's owner may replace them, so no other user can put a link there that makes
+//! SQLite write elsewhere. Root takes the directory over; then only root may replace the files. The
+//! directory is neither sticky nor writable by all, so `fs.protected_regular` does not apply to it.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -21,9 +21,11 @@ use crate::node::sqlite::faults::{fault, unusable};
 use crate::protocol::Instant;
 use crate::sys::{MACHINE_DIRECTORY, now};
 
-/// Creates the store if there is none. Refuses a directory that any user could have prepared. `fill` creates
-/// the three files of the store in a directory.
-pub(crate) fn ensure_machine_store(fill: impl Fn(&Path) -> Result<(), NodeFault>) -> Result<(), NodeFault> {
+/// Creates the store if there is none. Refuses a directory that any user could have prepared.
+/// `fill` creates the three files of the store in a directory.
+pub(crate) fn ensure_machine_store(
+    fill: impl Fn(&Path) -> Result<(), NodeFault>,
+) -> Result<(), NodeFault> {
     let directory = Path::new(MACHINE_DIRECTORY);
     let base = directory.parent().unwrap_or(directory);
     check_base(base)?;
@@ -37,9 +39,11 @@ pub(crate) fn ensure_machine_store(fill: impl Fn(&Path) -> Result<(), NodeFault>
                     continue;
                 }
                 match create(base, directory, &fill) {
-                    // Processes that did not get the lock create their drafts at the same time, which may
-                    // fill the disk. All but one are removed again.
-                    Err(fault) if matches!(fault.code(), Some("FULL" | "IOERR")) && full < FULL_TRIES => {
+                    // Processes that did not get the lock create their drafts at the same time,
+                    // which may fill the disk. All but one are removed again.
+                    Err(fault)
+                        if matches!(fault.code(), Some("FULL" | "IOERR")) && full < FULL_TRIES =>
+                    {
                         full += 1;
                         drop(lock);
                         std::thread::sleep(Duration::from_millis(rand::random_range(5..50)));
@@ -48,15 +52,20 @@ pub(crate) fn ensure_machine_store(fill: impl Fn(&Path) -> Result<(), NodeFault>
                 }
             }
             Err(error) => {
-                return Err(refused(directory, &format!("cannot be used: {error}")).with_source(error));
+                return Err(
+                    refused(directory, &format!("cannot be used: {error}")).with_source(error)
+                );
             }
         }
     }
-    Err(refused(directory, "is removed each time that it is created"))
+    Err(refused(
+        directory,
+        "is removed each time that it is created",
+    ))
 }
 
-/// Lets one process at a time make a draft: `/run/lock` often has 5 MB, which four drafts fill. Any user can
-/// hold this file lock for ever, so the wait ends at `end`.
+/// Lets one process at a time make a draft: `/run/lock` often has 5 MB, which four drafts fill. Any
+/// user can hold this file lock for ever, so the wait ends at `end`.
 fn lock_for_creation(base: &Path, directory: &Path, end: Instant) -> Option<File> {
     let lock = File::open(base).ok()?;
     while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
@@ -92,8 +101,8 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
     Ok(())
 }
 
-/// Accepts a directory that only its owner can change. Corrects this user's own directory. Root takes over a
-/// directory of another user.
+/// Accepts a directory that only its owner can change. Corrects this user's own directory. Root
+/// takes over a directory of another user.
 fn admit(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
     if !found.is_dir() {
         return Err(refused(directory, "is no directory; remove it as root"));
@@ -105,7 +114,8 @@ fn admit(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
     }
     if me.is_root() || found.uid() == me.as_raw() {
         return take_over(directory, found).map_err(|error| {
-            let message = |error: &io::Error| format!("{} cannot be made safe: {error}", directory.display());
+            let message =
+                |error: &io::Error| format!("{} cannot be made safe: {error}", directory.display());
             fault(error, message)
         });
     }
@@ -155,11 +165,15 @@ fn create(
         fs::set_permissions(&draft, Permissions::from_mode(OPEN_TO_ALL))
             .and_then(|()| rename_to_new(&draft, directory))
             .or_else(|error| match error.kind() {
-                ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty => fs::remove_dir_all(&draft),
+                ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty => {
+                    fs::remove_dir_all(&draft)
+                }
                 _ => Err(error),
             })
             .map_err(|error| {
-                fault(error, |error| format!("{} cannot be created: {error}", directory.display()))
+                fault(error, |error| {
+                    format!("{} cannot be created: {error}", directory.display())
+                })
             })
     });
     if created.is_err() {

@@ -1,9 +1,10 @@
-//! What all Unixes share. The module of each one adds the rest of the contract, and two functions for
-//! `files`:
+//! What all Unixes share. The module of each one adds the rest of the contract, and two functions
+//! for `files`:
 //!
-//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of SQLite's
-//!   locks on the file.
-//! * `rename_exclusively` renames a file or directory in one step, and fails if the new name exists.
+//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of
+//!   SQLite's locks on the file.
+//! * `rename_exclusively` renames a file or directory in one step, and fails if the new name
+//!   exists.
 
 #[cfg(feature = "sqlite")]
 mod files;
@@ -19,7 +20,10 @@ use rustix::time::{ClockId, clock_gettime};
 pub(crate) use self::{files::*, machine::ensure_machine_store};
 use crate::protocol::Instant;
 
-#[cfg_attr(target_os = "macos", expect(dead_code, reason = "rustix has no name for its clock"))]
+#[cfg_attr(
+    target_os = "macos",
+    expect(dead_code, reason = "rustix has no name for its clock")
+)]
 pub(super) fn read_clock(clock: ClockId) -> Instant {
     let time = clock_gettime(clock);
     Instant::from_nanos(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
@@ -27,16 +31,24 @@ pub(super) fn read_clock(clock: ClockId) -> Instant {
 
 /// True if no process has this id. A zombie process still has its id.
 pub(super) fn is_unused(pid: i64) -> bool {
-    let pid = i32::try_from(pid).ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
+    let pid = i32::try_from(pid)
+        .ok()
+        .filter(|pid| *pid > 0)
+        .and_then(Pid::from_raw);
     pid.is_some_and(|pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH))
 }
 
 pub(crate) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 #[cfg(feature = "redis")]
-pub(crate) async fn connect_unix(path: &std::path::Path) -> std::io::Result<tokio::net::UnixStream> {
+pub(crate) async fn connect_unix(
+    path: &std::path::Path,
+) -> std::io::Result<tokio::net::UnixStream> {
     tokio::net::UnixStream::connect(path).await
 }
 

@@ -28,16 +28,27 @@ pub(crate) fn reserve(_: &Path, _length: u64) -> io::Result<()> {
 }
 
 pub(crate) fn change_mode(file: &Path, _: &Metadata, mode: u32) -> io::Result<()> {
-    Ok(rustix::fs::chmodat(CWD, file, Mode::from_bits_truncate(mode as RawMode), AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(rustix::fs::chmodat(
+        CWD,
+        file,
+        Mode::from_bits_truncate(mode as RawMode),
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }
 
 #[cfg(target_vendor = "apple")]
 pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
-    Ok(rustix::fs::renameat_with(CWD, from, CWD, to, rustix::fs::RenameFlags::NOREPLACE)?)
+    Ok(rustix::fs::renameat_with(
+        CWD,
+        from,
+        CWD,
+        to,
+        rustix::fs::RenameFlags::NOREPLACE,
+    )?)
 }
 
-/// A link never replaces a file, and a directory never replaces one that has files. A process that finds the
-/// file with both names refuses it for that request.
+/// A link never replaces a file, and a directory never replaces one that has files. A process that
+/// finds the file with both names refuses it for that request.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     match from.is_dir() {

@@ -32,8 +32,15 @@ fn a_grant_that_does_not_count_is_no_vote_for_a_fence_though_it_is_extended() {
     for node in 0..2 {
         leases.extended(node, number, &Extended::Extended(Some(fence(5))), at(11));
     }
-    assert!(leases.end_on(1).is_some(), "it is a lease like the others from then on");
-    assert_eq!(fences(&leases, 11), [5], "but may have forgotten what it had counted");
+    assert!(
+        leases.end_on(1).is_some(),
+        "it is a lease like the others from then on"
+    );
+    assert_eq!(
+        fences(&leases, 11),
+        [5],
+        "but may have forgotten what it had counted"
+    );
 }
 
 #[test]
@@ -84,7 +91,11 @@ fn doubt_survives_a_yield_that_was_never_sent_and_not_one_that_was_answered() {
     leases.not_applied(0, yielded);
     let renewed = enter(&mut leases, 0, 9000, 8000);
     grant_after_restart(&mut leases, 0, renewed, Some(fence(5)), at(9001));
-    assert_eq!(fences(&leases, 9001), [], "what it had counted then, it may have forgotten");
+    assert_eq!(
+        fences(&leases, 9001),
+        [],
+        "what it had counted then, it may have forgotten"
+    );
 
     let yielded = yields(&mut leases, 0, 9100, 8000);
     grant_after_restart(&mut leases, 0, yielded, Some(fence(6)), at(9101));
@@ -96,7 +107,10 @@ fn doubt_is_over_when_the_node_turns_out_to_have_forgotten_nothing() {
     let mut leases = over(3);
     let place = enter(&mut leases, 0, 10, 8000);
     leases.queued(0, place, at(11));
-    assert_eq!(leases.pushed(0, place, Some(fence(5)), None, at(20)), Push::Unconfirmed);
+    assert_eq!(
+        leases.pushed(0, place, Some(fence(5)), None, at(20)),
+        Push::Unconfirmed
+    );
     assert_eq!(leases.nodes[0].unconfirmed, Some((place, at(10))));
 
     let asked = enter(&mut leases, 0, 21, 8000);
@@ -113,10 +127,17 @@ fn doubt_about_what_was_granted_after_a_yield_survives_its_answer() {
         let early = enter(&mut leases, 0, 0, 8000);
         grant(&mut leases, 0, early, Some(fence(5)), at(1));
         let yielded = yields(&mut leases, 0, 100, 8000);
-        let place = if is_later { enter(&mut leases, 0, 101, 8000) } else { yielded };
-        // The node took the lease back and granted it to that entry. The push needs confirming, and arrives
-        // first.
-        assert_eq!(leases.pushed(0, place, Some(fence(6)), None, at(102)), Push::Unconfirmed);
+        let place = if is_later {
+            enter(&mut leases, 0, 101, 8000)
+        } else {
+            yielded
+        };
+        // The node took the lease back and granted it to that entry. The push needs confirming, and
+        // arrives first.
+        assert_eq!(
+            leases.pushed(0, place, Some(fence(6)), None, at(102)),
+            Push::Unconfirmed
+        );
 
         leases.queued(0, yielded, at(103));
         if is_later {
@@ -125,7 +146,11 @@ fn doubt_about_what_was_granted_after_a_yield_survives_its_answer() {
 
         let renewed = enter(&mut leases, 0, 9000, 8000);
         grant_after_restart(&mut leases, 0, renewed, Some(fence(6)), at(9001));
-        assert_eq!(fences(&leases, 9001), [], "what it had counted then, it may have forgotten");
+        assert_eq!(
+            fences(&leases, 9001),
+            [],
+            "what it had counted then, it may have forgotten"
+        );
     }
 }
 
@@ -144,7 +169,10 @@ fn doubt_about_a_later_request_survives_the_answer_to_a_yield_and_to_an_earlier_
 
     let (mut leases, first) = acquired(3, &[], 8000);
     let place = enter(&mut leases, 0, 1, 8000);
-    assert_eq!(leases.pushed(0, place, Some(fence(6)), None, at(2)), Push::Unconfirmed);
+    assert_eq!(
+        leases.pushed(0, place, Some(fence(6)), None, at(2)),
+        Push::Unconfirmed
+    );
     leases.refused(0, first, at(3));
     let renewed = enter(&mut leases, 0, 9000, 8000);
     grant_after_restart(&mut leases, 0, renewed, Some(fence(6)), at(9001));
@@ -156,10 +184,17 @@ fn a_grant_in_doubt_outlives_the_late_answers_to_what_was_asked_before_it() {
     let (mut leases, first) = acquired(3, &[], 8000);
     let place = enter(&mut leases, 0, 1, 8000);
     let renewed = enter(&mut leases, 0, 2, 8000);
-    // A node that may have lost leases grants to the renewed entry. The push arrives before the replies.
-    assert_eq!(leases.pushed(0, renewed, None, None, at(3)), Push::Unconfirmed);
+    // A node that may have lost leases grants to the renewed entry. The push arrives before the
+    // replies.
+    assert_eq!(
+        leases.pushed(0, renewed, None, None, at(3)),
+        Push::Unconfirmed
+    );
     leases.refused(0, first, at(4));
     leases.queued(0, place, at(5));
     leases.queued(0, renewed, at(6));
-    assert!(leases.is_granted_on(0), "it has to be given back, or it stands until it expires");
+    assert!(
+        leases.is_granted_on(0),
+        "it has to be given back, or it stands until it expires"
+    );
 }

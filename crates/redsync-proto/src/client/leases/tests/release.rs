@@ -22,7 +22,11 @@ fn not_held_is_not_certain_where_the_answer_to_acquiring_was_never_seen() {
     let (mut leases, _) = acquired(3, &[0, 1], 8000);
     let number = extend(&mut leases, 1000, 8000, false);
     leases.extended(2, number, &Extended::NotHeld, at(1));
-    assert_eq!(leases.holders(), [0, 1, 2], "the request may still arrive there");
+    assert_eq!(
+        leases.holders(),
+        [0, 1, 2],
+        "the request may still arrive there"
+    );
 }
 
 #[test]
@@ -107,7 +111,10 @@ fn a_release_that_overtakes_a_yield_finds_the_lease_and_the_place_comes_later() 
     leases.give_back(at(11));
     assert_eq!(leases.release(false, at(12)), [0]);
     leases.released(0, &Released::Released);
-    assert!(leases.is_open(), "what the yield brings has to be released, too");
+    assert!(
+        leases.is_open(),
+        "what the yield brings has to be released, too"
+    );
 }
 
 #[test]
@@ -119,7 +126,10 @@ fn a_place_that_is_being_renewed_may_bring_a_lease_where_an_extension_found_none
     leases.extended(0, number, &Extended::NotHeld, at(21));
     assert!(leases.is_open());
     leases.give_back(at(30));
-    assert!(leases.release(false, at(30)).contains(&0), "what {renewed:?} brings is released");
+    assert!(
+        leases.release(false, at(30)).contains(&0),
+        "what {renewed:?} brings is released"
+    );
 }
 
 #[test]
@@ -129,7 +139,10 @@ fn a_grant_that_was_told_of_may_have_come_after_an_extension_found_none() {
     leases.queued(0, entered, at(1));
     let number = extend(&mut leases, 20, 8000, false);
     // The node applied the extension first, but that reply arrives last.
-    assert_eq!(leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(21)), Push::Counts);
+    assert_eq!(
+        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(21)),
+        Push::Counts
+    );
     let another = Holder::new("other", TimeLeft::Unknown);
     leases.extended(0, number, &Extended::HeldByAnother(another), at(22));
     assert_eq!(leases.end_on(0), None);
@@ -142,16 +155,27 @@ fn a_lease_that_is_told_of_while_it_is_given_back_is_gone_with_that() {
     let number = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, number, at(1));
     leases.give_back(at(2));
-    assert_eq!(after_release(&mut leases, 0, number), Push::Unwanted, "no release is in flight yet");
+    assert_eq!(
+        after_release(&mut leases, 0, number),
+        Push::Unwanted,
+        "no release is in flight yet"
+    );
     leases.release(false, at(3));
     assert_eq!(after_release(&mut leases, 0, number), Push::EndsWithRelease);
 
     let mut unheard = leases.clone();
     unheard.release_lost(0);
-    assert!(unheard.is_granted_on(0) && unheard.is_to_be_released(), "the release was lost");
+    assert!(
+        unheard.is_granted_on(0) && unheard.is_to_be_released(),
+        "the release was lost"
+    );
     leases.released(0, &Released::Released);
     assert!(!leases.is_open());
-    assert_eq!(after_release(&mut leases, 0, number), Push::Unwanted, "no release is in flight any more");
+    assert_eq!(
+        after_release(&mut leases, 0, number),
+        Push::Unwanted,
+        "no release is in flight any more"
+    );
 }
 
 #[test]
@@ -162,9 +186,17 @@ fn a_lease_that_a_request_brings_which_its_release_may_have_overtaken_is_to_be_g
     let renewal = enter(&mut leases, 0, 2, 8000);
     leases.give_back(at(3));
     leases.release(false, at(3));
-    assert_eq!(after_release(&mut leases, 0, number), Push::Unwanted, "a place is being asked for");
+    assert_eq!(
+        after_release(&mut leases, 0, number),
+        Push::Unwanted,
+        "a place is being asked for"
+    );
     leases.queued(0, renewal, at(4));
-    assert_eq!(after_release(&mut leases, 0, number), Push::Unwanted, "it was when the release was sent");
+    assert_eq!(
+        after_release(&mut leases, 0, number),
+        Push::Unwanted,
+        "it was when the release was sent"
+    );
 }
 
 #[test]
@@ -176,8 +208,12 @@ fn what_says_too_late_that_nothing_was_there_does_not_keep_a_lease_from_being_gi
         let extending = extend(&mut leases, 2, 8000, may_retake);
         leases.give_back(at(3));
         leases.release(false, at(3));
-        assert_eq!(after_release(&mut leases, 0, entered), Push::EndsWithRelease);
-        // The node applied the extension, then handed the lease over. The extension's reply arrives last.
+        assert_eq!(
+            after_release(&mut leases, 0, entered),
+            Push::EndsWithRelease
+        );
+        // The node applied the extension, then handed the lease over. The extension's reply arrives
+        // last.
         let another = Holder::new("other", TimeLeft::Unknown);
         leases.extended(0, extending, &Extended::HeldByAnother(another), at(4));
         assert!(leases.is_open(), "the release is under way");

@@ -1,5 +1,5 @@
-//! Keeps passwords out of messages. A server or a proxy may quote the password in an error reply, so its text
-//! is searched for every encoding of the password before it is shown.
+//! Keeps passwords out of messages. A server or a proxy may quote the password in an error reply,
+//! so its text is searched for every encoding of the password before it is shown.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -21,13 +21,20 @@ impl Account {
     /// `encoded` is the password as it stands in the URL.
     pub(crate) fn new(user: Option<&str>, password: Option<&str>, encoded: Option<&str>) -> Self {
         let mut secrets: Vec<String> = Vec::new();
-        let forms = password.into_iter().flat_map(forms_of).chain(encoded.map(str::to_owned));
+        let forms = password
+            .into_iter()
+            .flat_map(forms_of)
+            .chain(encoded.map(str::to_owned));
         for form in forms.filter(|form| !form.is_empty()) {
             if !secrets.contains(&form) {
                 secrets.push(form);
             }
         }
-        Self { user: user.map(str::to_owned), logged_in: Arc::default(), secrets }
+        Self {
+            user: user.map(str::to_owned),
+            logged_in: Arc::default(),
+            secrets,
+        }
     }
 
     /// Records the user that has logged in.
@@ -37,7 +44,10 @@ impl Account {
 
     /// Returns the user's name on the server.
     pub(crate) fn user(&self) -> &str {
-        self.logged_in.get().or(self.user.as_ref()).map_or("default", String::as_str)
+        self.logged_in
+            .get()
+            .or(self.user.as_ref())
+            .map_or("default", String::as_str)
     }
 
     /// The user for messages, as one word of `ACL SETUSER`.
@@ -50,8 +60,8 @@ impl Account {
         self.user() != "default"
     }
 
-    /// Returns `text` without the password, even if the server quotes only its beginning. If the password is
-    /// so short that it could occur by chance, nothing of the text is left.
+    /// Returns `text` without the password, even if the server quotes only its beginning. If the
+    /// password is so short that it could occur by chance, nothing of the text is left.
     pub(crate) fn redact<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.secrets.is_empty() {
             return Cow::Borrowed(text);
@@ -59,7 +69,11 @@ impl Account {
         let mut redacted = String::new();
         let (mut rest, mut is_changed) = (text, false);
         while let Some(letter) = rest.chars().next() {
-            let quoted = self.secrets.iter().map(|secret| quoted_at_start(rest, secret)).max();
+            let quoted = self
+                .secrets
+                .iter()
+                .map(|secret| quoted_at_start(rest, secret))
+                .max();
             match quoted {
                 Some(length @ 1..) if length < SHORT => return Cow::Borrowed(WITHHELD),
                 Some(length @ 1..) => {
@@ -73,22 +87,37 @@ impl Account {
                 }
             }
         }
-        if is_changed { Cow::Owned(redacted) } else { Cow::Borrowed(text) }
+        if is_changed {
+            Cow::Owned(redacted)
+        } else {
+            Cow::Borrowed(text)
+        }
     }
 }
 
-/// Returns how many bytes at the start of `text` quote `secret`, or a prefix that is too long to be a
-/// coincidence.
+/// Returns how many bytes at the start of `text` quote `secret`, or a prefix that is too long to be
+/// a coincidence.
 fn quoted_at_start(text: &str, secret: &str) -> usize {
-    let same = text.chars().zip(secret.chars()).take_while(|(a, b)| a.eq_ignore_ascii_case(b));
+    let same = text
+        .chars()
+        .zip(secret.chars())
+        .take_while(|(a, b)| a.eq_ignore_ascii_case(b));
     let length: usize = same.map(|(letter, _)| letter.len_utf8()).sum();
-    if length == secret.len() || length >= MIN_PREFIX { length } else { 0 }
+    if length == secret.len() || length >= MIN_PREFIX {
+        length
+    } else {
+        0
+    }
 }
 
 /// Returns the forms in which a server, or a program in between, may quote the password.
 fn forms_of(password: &str) -> [String; 5] {
     /// All but the unreserved characters of RFC 3986.
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     let percent = utf8_percent_encode(password, RESERVED).to_string();
     let all_percent = password.bytes().map(percent_encode_byte).collect();
     let mut escaped = String::new();
@@ -105,7 +134,13 @@ fn forms_of(password: &str) -> [String; 5] {
             _ => _ = write!(escaped, "\\x{byte:02x}"),
         }
     }
-    [password.to_owned(), percent, all_percent, escaped, password.escape_debug().to_string()]
+    [
+        password.to_owned(),
+        percent,
+        all_percent,
+        escaped,
+        password.escape_debug().to_string(),
+    ]
 }
 
 const REDACTED: &str = "***";
@@ -134,7 +169,11 @@ mod tests {
             "hunter2/é",
         ] {
             let said = format!("WRONGPASS '{quoted}' is not it");
-            assert_eq!(account.redact(&said), "WRONGPASS '***' is not it", "{quoted}");
+            assert_eq!(
+                account.redact(&said),
+                "WRONGPASS '***' is not it",
+                "{quoted}"
+            );
         }
         assert_eq!(account.redact("hunter is a word"), "hunter is a word");
     }
@@ -143,7 +182,10 @@ mod tests {
     fn the_quoted_beginning_of_a_long_password_is_blanked() {
         let password = "0123456789".repeat(20);
         let account = Account::new(None, Some(&password), None);
-        assert_eq!(account.redact(&format!("ERR '{}' 'b'", &password[..128])), "ERR '***' 'b'");
+        assert_eq!(
+            account.redact(&format!("ERR '{}' 'b'", &password[..128])),
+            "ERR '***' 'b'"
+        );
     }
 
     #[test]

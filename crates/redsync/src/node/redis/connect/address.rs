@@ -1,5 +1,5 @@
-//! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover settings.
-//! The URL's syntax is parsed in `node::url::server`.
+//! Turns a Redis URL into what the client needs to connect: endpoints, the login, and the failover
+//! settings. The URL's syntax is parsed in `node::url::server`.
 
 use std::path::{Path, PathBuf};
 #[cfg(feature = "tls")]
@@ -38,8 +38,8 @@ pub(crate) enum Failover {
     Never,
     /// The URL says `failover=off`: the user accepts whichever server takes writes.
     Off,
-    /// A former primary that is cut off may go on granting for this long. `None`: for as long as its
-    /// configuration says.
+    /// A former primary that is cut off may go on granting for this long. `None`: for as long as
+    /// its configuration says.
     Possible(Option<Duration>),
 }
 
@@ -57,30 +57,48 @@ pub(crate) enum Target {
     SentinelPrimary(Box<SentinelPrimary>),
 }
 
-/// Reads a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it, unless it is a
-/// [`cluster`]'s.
+/// Reads a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it, unless it
+/// is a [`cluster`]'s.
 pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
     let read = || {
         let url = ServerUrl::read(text)?;
-        let Members { seeds, login, account, mut label, failover, replicas } = Members::of(&url)?;
+        let Members {
+            seeds,
+            login,
+            account,
+            mut label,
+            failover,
+            replicas,
+        } = Members::of(&url)?;
         let target = match url.scheme.kind {
             Kind::Socket => {
                 let path = url.socket()?;
                 if has_password(&path) && !Path::new(&path).exists() {
                     return Err(
-                        "write a password as a parameter: redis+unix:///PATH?password=PASSWORD".to_owned()
+                        "write a password as a parameter: redis+unix:///PATH?password=PASSWORD"
+                            .to_owned(),
                     );
                 }
-                let database =
-                    if login.database == 0 { String::new() } else { format!("?db={}", login.database) };
+                let database = if login.database == 0 {
+                    String::new()
+                } else {
+                    format!("?db={}", login.database)
+                };
                 label = format!("redis+unix://{path}{database}");
                 Target::Server(Endpoint::Unix(path.into()))
             }
             Kind::Sentinels => {
-                let of_sentinels =
-                    [Setting::SentinelUser, Setting::SentinelPassword, Setting::SentinelPasswordFile];
+                let of_sentinels = [
+                    Setting::SentinelUser,
+                    Setting::SentinelPassword,
+                    Setting::SentinelPasswordFile,
+                ];
                 let (login, account) = credentials(&url.settings, of_sentinels, None);
-                let primary = url.settings.value(Setting::Primary).unwrap_or_default().to_owned();
+                let primary = url
+                    .settings
+                    .value(Setting::Primary)
+                    .unwrap_or_default()
+                    .to_owned();
                 Target::SentinelPrimary(Box::new(SentinelPrimary {
                     sentinels: seeds,
                     login,
@@ -92,15 +110,25 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
                 Target::Server(seeds.into_iter().next().ok_or("it names no host")?)
             }
         };
-        Ok(Address { target, login, account, label, failover, replicas })
+        Ok(Address {
+            target,
+            login,
+            account,
+            label,
+            failover,
+            replicas,
+        })
     };
     read().map_err(|reason: String| InvalidUrl::new(text, reason))
 }
 
 /// The files with passwords that a URL names.
 pub(crate) fn password_files(text: &str) -> Vec<PathBuf> {
-    let Ok(url) = ServerUrl::read(text) else { return Vec::new() };
-    let files = [Setting::PasswordFile, Setting::SentinelPasswordFile].map(|file| url.settings.value(file));
+    let Ok(url) = ServerUrl::read(text) else {
+        return Vec::new();
+    };
+    let files =
+        [Setting::PasswordFile, Setting::SentinelPasswordFile].map(|file| url.settings.value(file));
     files.into_iter().flatten().map(Into::into).collect()
 }
 
@@ -120,12 +148,29 @@ impl Members {
         let of_servers = [Setting::User, Setting::Password, Setting::PasswordFile];
         let (mut login, account) = credentials(&url.settings, of_servers, url.encoded_password);
         login.is_optional |= url.has_lone_word;
-        login.database =
-            url.settings.value(Setting::Database).and_then(|number| number.parse().ok()).unwrap_or(0);
+        login.database = url
+            .settings
+            .value(Setting::Database)
+            .and_then(|number| number.parse().ok())
+            .unwrap_or(0);
         let (failover, replicas) = failover(url)?;
-        let plain = |host: &Host| Endpoint::Tcp { host: host.name.clone(), port: host.port };
-        let seeds = if url.scheme.has_tls { with_tls(url)? } else { url.hosts.iter().map(plain).collect() };
-        Ok(Self { seeds, login, account, label: url.bare(), failover, replicas })
+        let plain = |host: &Host| Endpoint::Tcp {
+            host: host.name.clone(),
+            port: host.port,
+        };
+        let seeds = if url.scheme.has_tls {
+            with_tls(url)?
+        } else {
+            url.hosts.iter().map(plain).collect()
+        };
+        Ok(Self {
+            seeds,
+            login,
+            account,
+            label: url.bare(),
+            failover,
+            replicas,
+        })
     }
 
     pub(crate) const fn may_fail_over(&self) -> bool {
@@ -140,14 +185,21 @@ pub(crate) fn cluster(text: &str) -> Result<Option<Members>, InvalidUrl> {
         return Ok(None);
     }
     let members = ServerUrl::read(text).and_then(|url| Members::of(&url));
-    members.map(Some).map_err(|reason| InvalidUrl::new(text, reason))
+    members
+        .map(Some)
+        .map_err(|reason| InvalidUrl::new(text, reason))
 }
 
-/// Returns the login that these three settings give: a user, a password and a password's file. `encoded` is
-/// the password as it stands in the URL.
-fn credentials(settings: &Parameters, names: [Setting; 3], encoded: Option<&str>) -> (Login, Account) {
+/// Returns the login that these three settings give: a user, a password and a password's file.
+/// `encoded` is the password as it stands in the URL.
+fn credentials(
+    settings: &Parameters,
+    names: [Setting; 3],
+    encoded: Option<&str>,
+) -> (Login, Account) {
     let [user, password, file] = names.map(|setting| settings.value(setting));
-    // Without a login, the connection would be the default user's. A user with `nopass` accepts any password.
+    // Without a login, the connection would be the default user's. A user with `nopass` accepts any
+    // password.
     let needs_login = user.is_some_and(|user| user != "default") && file.is_none();
     let login = Login {
         user: user.map(str::to_owned),
@@ -160,7 +212,8 @@ fn credentials(settings: &Parameters, names: [Setting; 3], encoded: Option<&str>
     (login, Account::new(user, password, encoded))
 }
 
-/// Reads the parameters `failover` and `replicas`. Replicas matter only if one of them may take over.
+/// Reads the parameters `failover` and `replicas`. Replicas matter only if one of them may take
+/// over.
 fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
     let replicas = match url.settings.value(Setting::Replicas).map(str::parse::<u32>) {
         None => 0,
@@ -196,12 +249,20 @@ fn with_tls(_: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
 #[cfg(feature = "tls")]
 fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
     let file = |setting| {
-        let Some(path) = url.settings.value(setting) else { return Ok(None) };
+        let Some(path) = url.settings.value(setting) else {
+            return Ok(None);
+        };
         Pem::open(path).map(Some).map_err(|error| {
-            // Some clouds call the password a key, so this value may be a password, and must not be quoted.
-            let is_path = path.starts_with('/') && !path.contains(['=', '@']) && !has_password(path);
+            // Some clouds call the password a key, so this value may be a password, and must not be
+            // quoted.
+            let is_path =
+                path.starts_with('/') && !path.contains(['=', '@']) && !has_password(path);
             let parameter = url.settings.source(&[setting]).unwrap_or_default();
-            let file = if is_path { path } else { &format!("the file that {parameter}= names") };
+            let file = if is_path {
+                path
+            } else {
+                &format!("the file that {parameter}= names")
+            };
             format!("cannot read {file}: {error}")
         })
     };
@@ -212,12 +273,20 @@ fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         (Some(both), None) if both.private_key().is_ok() => Some((both.clone(), both)),
         _ => return Err("a client certificate needs both, cert=FILE and key=FILE".to_owned()),
     };
-    let names = url.hosts.iter().map(|host| rustls::pki_types::ServerName::try_from(host.name.clone()));
-    let names: Vec<_> =
-        names.collect::<Result<_, _>>().map_err(|_| "a certificate cannot contain its host")?;
+    let names = url
+        .hosts
+        .iter()
+        .map(|host| rustls::pki_types::ServerName::try_from(host.name.clone()));
+    let names: Vec<_> = names
+        .collect::<Result<_, _>>()
+        .map_err(|_| "a certificate cannot contain its host")?;
     let verifies = url.settings.switch(Setting::Verification) != Some(false);
-    let settings =
-        Arc::new(TlsSettings::new(TlsOptions { verifies, authorities, client, hosts: names.clone() })?);
+    let settings = Arc::new(TlsSettings::new(TlsOptions {
+        verifies,
+        authorities,
+        client,
+        hosts: names.clone(),
+    })?);
     let endpoint = |(host, name): (&Host, _)| Endpoint::Tls {
         host: host.name.clone(),
         port: host.port,

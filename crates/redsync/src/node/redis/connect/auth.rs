@@ -1,7 +1,7 @@
 //! Authentication: builds `HELLO`, `AUTH` and `SELECT`, and chooses the credentials for them.
 //!
-//! Credentials from a file or a function may change at any time. The node remembers those that a server last
-//! accepted, and falls back on them if the current ones are unavailable or refused.
+//! Credentials from a file or a function may change at any time. The node remembers those that a
+//! server last accepted, and falls back on them if the current ones are unavailable or refused.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,10 +23,11 @@ pub(crate) struct Login {
     pub(crate) password: Option<String>,
     /// A file with the password, which may change while the program runs.
     pub(crate) password_file: Option<PathBuf>,
-    /// The program's function for user and password, and the node's name for it. It overrides the three
-    /// fields above.
+    /// The program's function for user and password, and the node's name for it. It overrides the
+    /// three fields above.
     pub(crate) function: Option<(CredentialsFn, String)>,
-    /// True for `WORD@` and `USER:@`. If the server refuses such a login, the client tries without one.
+    /// True for `WORD@` and `USER:@`. If the server refuses such a login, the client tries without
+    /// one.
     pub(crate) is_optional: bool,
     pub(crate) database: u32,
     /// True if the client must not ask for RESP3.
@@ -41,39 +42,56 @@ impl Login {
         self.password_file.is_some() || self.function.is_some()
     }
 
-    /// Returns the credentials for a new connection: the present ones, or else those that were accepted last.
+    /// Returns the credentials for a new connection: the present ones, or else those that were
+    /// accepted last.
     ///
-    /// A file may be half written, and a function may fail or hang. That must not cost a holder its lock.
+    /// A file may be half written, and a function may fail or hang. That must not cost a holder its
+    /// lock.
     pub(crate) async fn preferred_credentials(&self) -> Result<Credentials, NodeFault> {
         let Some(accepted) = self.accepted.lock().clone() else {
             return Lookups::wait_for(self.present()).await;
         };
-        Ok(timeout(FETCH_TIMEOUT, self.present()).await.ok().and_then(Result::ok).unwrap_or(accepted))
+        Ok(timeout(FETCH_TIMEOUT, self.present())
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(accepted))
     }
 
-    /// Returns other credentials than the `refused` ones, if there are any. Either the server does not know
-    /// the newest password yet, or the last accepted one has expired and its successor is slow to fetch.
+    /// Returns other credentials than the `refused` ones, if there are any. Either the server does
+    /// not know the newest password yet, or the last accepted one has expired and its successor is
+    /// slow to fetch.
     pub(crate) async fn fallback_credentials(&self, refused: &Credentials) -> Option<Credentials> {
         let accepted = self.accepted.lock().clone()?;
         match accepted == *refused {
             false => Some(accepted),
-            true => Lookups::wait_for(self.present()).await.ok().filter(|present| present != refused),
+            true => Lookups::wait_for(self.present())
+                .await
+                .ok()
+                .filter(|present| present != refused),
         }
     }
 
     /// Calls the function, or reads the file.
     pub(crate) async fn present(&self) -> Result<Credentials, NodeFault> {
         if let Some((function, node)) = &self.function {
-            let failed =
-                |error| NodeFault::unreachable(format!("the function for credentials failed: {error}"));
+            let failed = |error| {
+                NodeFault::unreachable(format!("the function for credentials failed: {error}"))
+            };
             return function.call(node).await.map_err(failed);
         }
         let user = self.user.clone();
         let Some(path) = self.password_file.clone() else {
-            return Ok(Credentials { user, password: self.password.clone() });
+            return Ok(Credentials {
+                user,
+                password: self.password.clone(),
+            });
         };
         match spawn_blocking(move || password_in(&path)).await {
-            Ok(Ok(password)) => Ok(Credentials { user, password: Some(password) }),
+            Ok(Ok(password)) => Ok(Credentials {
+                user,
+                password: Some(password),
+            }),
             // The message leaves the path out, because a password may stand there by mistake.
             Ok(Err(error)) => Err(NodeFault::unreachable(format!(
                 "cannot read the password from the file that password_file= names: {error}"
@@ -101,7 +119,10 @@ impl Credentials {
     pub(crate) fn hello(&self) -> Command {
         let hello = Command::new("HELLO").number(3);
         match &self.password {
-            Some(password) => hello.arg("AUTH").arg(self.user.as_deref().unwrap_or("default")).arg(password),
+            Some(password) => hello
+                .arg("AUTH")
+                .arg(self.user.as_deref().unwrap_or("default"))
+                .arg(password),
             None => hello,
         }
     }
@@ -110,7 +131,10 @@ impl Credentials {
     pub(crate) fn auth(&self) -> Option<Command> {
         // Servers before Redis 6 and many proxies have no users.
         let user = self.user.iter().filter(|user| *user != "default");
-        Some(user.chain([self.password.as_ref()?]).fold(Command::new("AUTH"), Command::arg))
+        Some(
+            user.chain([self.password.as_ref()?])
+                .fold(Command::new("AUTH"), Command::arg),
+        )
     }
 }
 

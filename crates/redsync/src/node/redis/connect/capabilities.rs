@@ -1,9 +1,9 @@
 //! The capabilities of the server behind one connection: which fast paths the client may use there.
 //!
-//! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or Valkey. A proxy
-//! may send a batch to the wrong shard, or report no receivers for a message that it does deliver. So these
-//! paths need proof. Any other server gets `SET NX PX`, one script per lock, and pushes that the waiter
-//! confirms.
+//! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or
+//! Valkey. A proxy may send a batch to the wrong shard, or report no receivers for a message that
+//! it does deliver. So these paths need proof. Any other server gets `SET NX PX`, one script per
+//! lock, and pushes that the waiter confirms.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,13 +13,13 @@ use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 
-/// What one connection may use. The handshake decides most of it. The three [`Provable`] fields are tested at
-/// their first use.
+/// What one connection may use. The handshake decides most of it. The three [`Provable`] fields are
+/// tested at their first use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
-    /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself in HELLO,
-    /// and shows its run id, uptime and replication id in INFO. Proxies and compatible servers lack at least
-    /// one of these.
+    /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself
+    /// in HELLO, and shows its run id, uptime and replication id in INFO. Proxies and compatible
+    /// servers lack at least one of these.
     pub(crate) is_genuine: bool,
     pub(crate) is_cluster: bool,
     /// False if the server cannot notify the client.
@@ -28,29 +28,34 @@ pub(crate) struct Capabilities {
     pub(crate) needs_sources: bool,
     /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
     pub(crate) has_lax_scripts: bool,
-    /// True if that option is also set. Batches and pushes then grant nothing, because no check follows them.
-    /// If it is set later, the first refusal replaces the connection.
+    /// True if that option is also set. Batches and pushes then grant nothing, because no check
+    /// follows them. If it is set later, the first refusal replaces the connection.
     pub(crate) checks_each_grant: bool,
     /// True if the server was a replica when the client last read its role, unless the URL has
     /// `failover=off`.
     pub(crate) was_replica: AtomicBool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
-    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6 refuses it.
-    /// miniredis 2.30 returns nil, which would mean a grant. The connection's first acquisition tests it.
+    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6
+    /// refuses it. miniredis 2.30 returns nil, which would mean a grant. The connection's first
+    /// acquisition tests it.
     pub(crate) set_get: Provable,
     /// Whether one script reaches all keys; see `batch`.
     pub(crate) unsharded: Provable,
-    /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the script may
-    /// withdraw a grant that the waiter has already received. The first subscription tests it. In a cluster,
-    /// the channel is in the lock's slot, so no test is needed.
+    /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the
+    /// script may withdraw a grant that the waiter has already received. The first subscription
+    /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
     pub(crate) counts_receivers: Arc<Provable>,
 }
 
 impl Capabilities {
     /// Derives a server's capabilities from its replies to HELLO and INFO.
     pub(crate) fn of(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
-        let field = |name| hello.and_then(|hello| value_of(hello, name)).map(Vec::as_slice);
+        let field = |name| {
+            hello
+                .and_then(|hello| value_of(hello, name))
+                .map(Vec::as_slice)
+        };
         let says_cluster = field("mode") == Some(b"cluster");
         let is_genuine = matches!(field("server"), Some(b"redis" | b"valkey"))
             && server_info.is_some_and(|server_info| {
@@ -70,7 +75,9 @@ impl Capabilities {
             has_lax_scripts: lax.is_some(),
             checks_each_grant: lax.is_some_and(|it| it.needs_replicas),
             was_replica: AtomicBool::new(false),
-            delete_if: server_info.filter(|_| is_genuine).and_then(|server_info| server_info.delete_if),
+            delete_if: server_info
+                .filter(|_| is_genuine)
+                .and_then(|server_info| server_info.delete_if),
             set_get: Provable::open_if(is_genuine),
             unsharded: Provable::open_if(is_genuine && !says_cluster),
         }
@@ -96,7 +103,9 @@ pub(crate) enum Proof {
 
 impl Provable {
     const fn open_if(may_hold: bool) -> Self {
-        Self(AtomicU8::new(if may_hold { Proof::Open } else { Proof::Fails } as u8))
+        Self(AtomicU8::new(
+            if may_hold { Proof::Open } else { Proof::Fails } as u8,
+        ))
     }
 
     pub(crate) fn get(&self) -> Proof {
@@ -105,13 +114,17 @@ impl Provable {
 
     /// True for the first caller, which then carries out the proof.
     pub(crate) fn begin(&self) -> bool {
-        self.0.compare_exchange(Proof::Open as u8, Proof::Begun as u8, Relaxed, Relaxed).is_ok()
+        self.0
+            .compare_exchange(Proof::Open as u8, Proof::Begun as u8, Relaxed, Relaxed)
+            .is_ok()
     }
 
     /// Records the result. The first one is final.
     pub(crate) fn settle(&self, holds: bool) {
         let result = if holds { Proof::Holds } else { Proof::Fails } as u8;
         let is_open = |proof| proof == Proof::Open as u8 || proof == Proof::Begun as u8;
-        _ = self.0.fetch_update(Relaxed, Relaxed, |proof| is_open(proof).then_some(result));
+        _ = self
+            .0
+            .fetch_update(Relaxed, Relaxed, |proof| is_open(proof).then_some(result));
     }
 }

@@ -1,5 +1,5 @@
-//! An open connection and its state: the server's capabilities, the subscriptions, and the epoch. A new
-//! connection starts without any of it.
+//! An open connection and its state: the server's capabilities, the subscriptions, and the epoch. A
+//! new connection starts without any of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -19,7 +19,8 @@ pub(crate) struct Connection {
     pub(crate) wire: Arc<Wire>,
     /// Requests in a row that were dropped unanswered.
     pub(crate) silent_requests: AtomicU32,
-    /// When the client sent the last request that was answered, in nanoseconds of the system's clock.
+    /// When the client sent the last request that was answered, in nanoseconds of the system's
+    /// clock.
     pub(crate) used: AtomicU64,
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Channels,
@@ -61,9 +62,14 @@ impl Connection {
         }
     }
 
-    /// True if every request that may grant a lease needs other requests beside it; see `Link::exchange`.
+    /// True if every request that may grant a lease needs other requests beside it; see
+    /// `Link::exchange`.
     pub(crate) fn checks_grants(&self) -> bool {
-        let Capabilities { checks_each_grant, was_replica, .. } = &self.capabilities;
+        let Capabilities {
+            checks_each_grant,
+            was_replica,
+            ..
+        } = &self.capabilities;
         self.epoch.is_some() || *checks_each_grant || was_replica.load(Ordering::Relaxed)
     }
 }

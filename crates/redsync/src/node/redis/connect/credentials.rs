@@ -1,5 +1,5 @@
-//! Users and passwords that change while the program runs: from a file, or from a function of the program.
-//! `auth` decides when to read them again.
+//! Users and passwords that change while the program runs: from a file, or from a function of the
+//! program. `auth` decides when to read them again.
 
 use std::error::Error;
 use std::fmt;
@@ -24,10 +24,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// This user with this password or access token. The user of a server that has only a password is
-    /// `default`.
+    /// This user with this password or access token. The user of a server that has only a password
+    /// is `default`.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self { user: Some(user.into()), password: Some(password.into()) }
+        Self {
+            user: Some(user.into()),
+            password: Some(password.into()),
+        }
     }
 
     /// Returns the [`Account`] that redacts this password in messages.
@@ -39,7 +42,9 @@ impl Credentials {
 /// Shows only the user.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
+        f.debug_struct("Credentials")
+            .field("user", &self.user)
+            .finish_non_exhaustive()
     }
 }
 
@@ -47,7 +52,8 @@ impl fmt::Debug for Credentials {
 #[derive(Clone)]
 pub(crate) struct CredentialsFn(Arc<dyn Fn(String) -> Fetching + Send + Sync>);
 
-type Fetching = Pin<Box<dyn Future<Output = Result<Credentials, Box<dyn Error + Send + Sync>>> + Send>>;
+type Fetching =
+    Pin<Box<dyn Future<Output = Result<Credentials, Box<dyn Error + Send + Sync>>> + Send>>;
 
 impl CredentialsFn {
     pub(crate) fn new<F>(function: impl Fn(String) -> F + Send + Sync + 'static) -> Self
@@ -57,8 +63,12 @@ impl CredentialsFn {
         Self(Arc::new(move |node| Box::pin(function(node))))
     }
 
-    /// Calls the function. A panic in it counts as its error, because it must not cost a holder its lock.
-    pub(crate) async fn call(&self, node: &str) -> Result<Credentials, Box<dyn Error + Send + Sync>> {
+    /// Calls the function. A panic in it counts as its error, because it must not cost a holder its
+    /// lock.
+    pub(crate) async fn call(
+        &self,
+        node: &str,
+    ) -> Result<Credentials, Box<dyn Error + Send + Sync>> {
         let mut fetching = pin!(async { (self.0)(node.to_owned()).await });
         poll_fn(|context| {
             catch_unwind(AssertUnwindSafe(|| fetching.as_mut().poll(context)))
@@ -77,23 +87,32 @@ impl fmt::Debug for CredentialsFn {
 /// Reads the password in a file. This blocks.
 pub(crate) fn password_in(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(LARGEST_FILE + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(LARGEST_FILE + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > LARGEST_FILE {
         return Err(io::Error::other("it is larger than 64 KiB"));
     }
     password_of(&bytes).map_err(io::Error::other)
 }
 
-/// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes UTF-16.
+/// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes
+/// UTF-16.
 fn password_of(bytes: &[u8]) -> Result<String, &'static str> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decoded(bytes),
         // A password may contain any character, so a zero byte proves nothing.
         _ => String::from_utf8(bytes.to_vec()).ok(),
     };
-    match text.ok_or("it is no text")?.trim_start_matches('\u{feff}').trim() {
+    match text
+        .ok_or("it is no text")?
+        .trim_start_matches('\u{feff}')
+        .trim()
+    {
         "" => Err("it is empty"),
-        lines if lines.contains(['\r', '\n']) => Err("it has several lines; write only the password into it"),
+        lines if lines.contains(['\r', '\n']) => {
+            Err("it has several lines; write only the password into it")
+        }
         password => Ok(password.to_owned()),
     }
 }

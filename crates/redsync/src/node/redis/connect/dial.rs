@@ -1,7 +1,8 @@
 //! Opens a connection and prepares it for requests.
 //!
-//! An attempt finds the server, performs the handshake, reads INFO, loads the common scripts and, if the
-//! server may fail over, reads its epoch. While an attempt gets no reply, further ones start in parallel.
+//! An attempt finds the server, performs the handshake, reads INFO, loads the common scripts and,
+//! if the server may fail over, reads its epoch. While an attempt gets no reply, further ones start
+//! in parallel.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -21,7 +22,9 @@ use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::capabilities::{Capabilities, Proof};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
 use crate::node::redis::connect::credentials::Credentials;
-use crate::node::redis::connect::handshake::{Established, Handshake, HandshakeMode, RawConnection};
+use crate::node::redis::connect::handshake::{
+    Established, Handshake, HandshakeMode, RawConnection,
+};
 use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts};
 use crate::node::redis::pushes::Pushes;
@@ -34,12 +37,12 @@ use crate::node::redis::{replies, scripts};
 /// The time-out for connecting. Look-ups of addresses and passwords do not count against it.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss, the first
-/// attempt may never complete although the server is back.
+/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
+/// the first attempt may never complete although the server is back.
 pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
-/// The largest number of parallel attempts, because each costs memory for a server's first replies. The first
-/// one and the latest ones go on.
+/// The largest number of parallel attempts, because each costs memory for a server's first replies.
+/// The first one and the latest ones go on.
 const DIALS: usize = 3;
 
 /// Some proxies close the connection at SUBSCRIBE. A single such disconnect may be a coincidence.
@@ -52,8 +55,8 @@ pub(crate) struct Dialler {
     pub(crate) pushes: Arc<Pushes>,
     /// True if the server has accepted a connection during the present attempt.
     is_connected: AtomicBool,
-    /// How many subscriptions in a row have cost their connection. From [`MAX_FAILED_SUBSCRIPTIONS`] on,
-    /// waiters poll the server.
+    /// How many subscriptions in a row have cost their connection. From
+    /// [`MAX_FAILED_SUBSCRIPTIONS`] on, waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
     pub(crate) lookups: Lookups,
     pub(crate) predecessors: Arc<Predecessors>,
@@ -67,7 +70,11 @@ pub(crate) struct Dialled {
 }
 
 impl Dialler {
-    pub(crate) fn new(address: Address, pushes: Arc<Pushes>, predecessors: Arc<Predecessors>) -> Self {
+    pub(crate) fn new(
+        address: Address,
+        pushes: Arc<Pushes>,
+        predecessors: Arc<Predecessors>,
+    ) -> Self {
         let (is_connected, failed_subscriptions) = (AtomicBool::new(false), AtomicU32::new(0));
         Self {
             address,
@@ -91,9 +98,12 @@ impl Dialler {
                     // The first attempt goes on, in case the server is far away.
                     attempt.abort();
                 }
-                // The steps of a further attempt are no progress: a frozen server accepts each connection.
-                let dial =
-                    Pace::scope(Pace::current().filter(|_| attempts.is_empty()), Arc::clone(self).dial());
+                // The steps of a further attempt are no progress: a frozen server accepts each
+                // connection.
+                let dial = Pace::scope(
+                    Pace::current().filter(|_| attempts.is_empty()),
+                    Arc::clone(self).dial(),
+                );
                 attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
@@ -115,23 +125,36 @@ impl Dialler {
             }
         };
         let mut in_time = pin!(in_time);
-        if let Some(dialled) = self.lookups.timeout(CONNECT_TIMEOUT, in_time.as_mut()).await {
+        if let Some(dialled) = self
+            .lookups
+            .timeout(CONNECT_TIMEOUT, in_time.as_mut())
+            .await
+        {
             return dialled;
         }
-        Err(NodeFault::unreachable(match self.is_connected.load(Ordering::Relaxed) {
-            true => format!(
-                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
-            ),
-            false if self.lookups.is_pending() => {
-                format!("the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}")
-            }
-            false => format!("no connection within {CONNECT_TIMEOUT:?}"),
-        }))
+        Err(NodeFault::unreachable(
+            match self.is_connected.load(Ordering::Relaxed) {
+                true => format!(
+                    "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
+                ),
+                false if self.lookups.is_pending() => {
+                    format!(
+                        "the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}"
+                    )
+                }
+                false => format!("no connection within {CONNECT_TIMEOUT:?}"),
+            },
+        ))
     }
 
     /// Makes one attempt to connect.
     async fn dial(self: Arc<Self>) -> Result<Dialled, NodeFault> {
-        let Address { target, login, account, .. } = &self.address;
+        let Address {
+            target,
+            login,
+            account,
+            ..
+        } = &self.address;
         let found;
         let (endpoint, sentinels) = match target {
             Target::SentinelPrimary(watched) => {
@@ -149,7 +172,8 @@ impl Dialler {
             ServerInfo::command_stats(),
             // A process that is exiting has no time for a second round trip after NOSCRIPT.
             scripts::RELEASE.load(),
-            // After NOSCRIPT, `enter` would be sent again, and the release that undoes it could overtake it.
+            // After NOSCRIPT, `enter` would be sent again, and the release that undoes it could
+            // overtake it.
             scripts::ENTER.load(),
             // Without this script, the first batch would fail.
             scripts::BATCH.load(),
@@ -158,18 +182,31 @@ impl Dialler {
         ];
         let probe = scripts::PROBE.by_source(&[["{}:redsync:none", "", ""]]);
         let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
-        let handshake =
-            Handshake { endpoint, login, account, commands, fallback: Some(&probe), on_connected };
-        let established =
-            handshake.perform().await.map_err(|fault| match (target, endpoint.host_and_port()) {
+        let handshake = Handshake {
+            endpoint,
+            login,
+            account,
+            commands,
+            fallback: Some(&probe),
+            on_connected,
+        };
+        let established = handshake.perform().await.map_err(|fault| {
+            match (target, endpoint.host_and_port()) {
                 (Target::SentinelPrimary(_), Some((host, port))) if fault.remedy().is_none() => {
                     NodeFault::unreachable(format!(
                         "the sentinels name {host}:{port} as the primary, but {fault}"
                     ))
                 }
                 _ => fault,
-            })?;
-        let Established { mut open, credentials, hello, answers, mode } = established;
+            }
+        })?;
+        let Established {
+            mut open,
+            credentials,
+            hello,
+            answers,
+            mode,
+        } = established;
 
         let mut answers = answers.into_iter();
         let mut info = [const { String::new() }; 3];
@@ -191,9 +228,11 @@ impl Dialler {
         // A server that runs no scripts would grant a lease, and never release it.
         let probed = match answers.next() {
             answer if mode == HandshakeMode::KeysOnly => answer,
-            Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => {
-                Some(open.request(&probe).await.map_err(|error| disconnect_before_use(&error))?)
-            }
+            Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => Some(
+                open.request(&probe)
+                    .await
+                    .map_err(|error| disconnect_before_use(&error))?,
+            ),
             _ => None,
         };
         capabilities.needs_sources = probed.is_some();
@@ -209,17 +248,26 @@ impl Dialler {
         let (gone, is_gone) = watch::channel(false);
         let RawConnection { wire, driver } = open;
         let driver = driver.with_pushes(self.on_push(&capabilities, gone.clone()));
-        let logging_in =
-            log_in_again(login.clone(), self.address.label.clone(), Arc::clone(&wire), credentials);
+        let logging_in = log_in_again(
+            login.clone(),
+            self.address.label.clone(),
+            Arc::clone(&wire),
+            credentials,
+        );
         let driver = tokio::spawn(async move {
             // A task of its own, because it runs a function of the program.
-            let _logging_in = logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
+            let _logging_in =
+                logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
             driver.await;
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
         let send = |command: Command| Pace::step(wire.send(&command));
-        let Capabilities { is_cluster, is_genuine, .. } = capabilities;
+        let Capabilities {
+            is_cluster,
+            is_genuine,
+            ..
+        } = capabilities;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
         *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
         let epoch = match self.address.failover {
@@ -234,28 +282,45 @@ impl Dialler {
             }
             Failover::Possible(cut_off) => {
                 if sentinels.is_some() {
-                    server_info.iter_mut().for_each(ServerInfo::warn_under_sentinel);
+                    server_info
+                        .iter_mut()
+                        .for_each(ServerInfo::warn_under_sentinel);
                 }
                 let (endpoint, predecessors) = (endpoint.clone(), Arc::clone(&self.predecessors));
-                let source =
-                    EpochSource { endpoint, predecessors, sentinels, is_cluster, is_genuine, cut_off };
+                let source = EpochSource {
+                    endpoint,
+                    predecessors,
+                    sentinels,
+                    is_cluster,
+                    is_genuine,
+                    cut_off,
+                };
                 Some(PrimaryEpoch::open(send, source, account).await?)
             }
         };
         let connection = Connection::new(wire, driver, epoch, capabilities);
-        Ok(Dialled { connection: Arc::new(connection), is_gone, server_info })
+        Ok(Dialled {
+            connection: Arc::new(connection),
+            is_gone,
+            server_info,
+        })
     }
 
-    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the server
-    /// counts its receivers, and its grants need no check. Setting `gone` ends the connection.
+    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the
+    /// server counts its receivers, and its grants need no check. Setting `gone` ends the
+    /// connection.
     fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
-        let (counts_receivers, is_lax) =
-            (Arc::clone(&capabilities.counts_receivers), capabilities.checks_each_grant);
+        let (counts_receivers, is_lax) = (
+            Arc::clone(&capabilities.counts_receivers),
+            capabilities.checks_each_grant,
+        );
         let pushes = Arc::clone(&self.pushes);
         Box::new(move |push| match push {
-            [Value::Text(kind), Value::Text(channel), Value::Text(payload)]
-                if matches!(&**kind, b"message" | b"smessage") =>
-            {
+            [
+                Value::Text(kind),
+                Value::Text(channel),
+                Value::Text(payload),
+            ] if matches!(&**kind, b"message" | b"smessage") => {
                 pushes.message(
                     &String::from_utf8_lossy(channel),
                     payload,
@@ -269,11 +334,12 @@ impl Dialler {
     }
 }
 
-/// Returns the future that logs an open connection in again whenever the credentials change. `None` if they
-/// cannot change.
+/// Returns the future that logs an open connection in again whenever the credentials change. `None`
+/// if they cannot change.
 ///
-/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12 hours. After
-/// a refused login, the connection goes on with the former credentials, and the client tries again.
+/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12
+/// hours. After a refused login, the connection goes on with the former credentials, and the client
+/// tries again.
 fn log_in_again(
     login: Login,
     node: String,
@@ -286,10 +352,13 @@ fn log_in_again(
             tokio::time::sleep(CREDENTIALS_EVERY).await;
             let logged_in = async {
                 let present = tokio::time::timeout(LOOKUP_TIMEOUT, login.present()).await;
-                let present =
-                    present.map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
+                let present = present
+                    .map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
                 if let Some(auth) = present.auth().filter(|_| present != used) {
-                    let reply = wire.send(&auth).await.map_err(|error| disconnect_before_use(&error))?;
+                    let reply = wire
+                        .send(&auth)
+                        .await
+                        .map_err(|error| disconnect_before_use(&error))?;
                     if let Err(fault) = Reply::read(reply, &present.account()) {
                         // Envoy ends the former login, too.
                         used.auth().inspect(|auth| drop(wire.send(auth)));

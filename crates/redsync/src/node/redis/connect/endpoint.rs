@@ -22,8 +22,8 @@ pub(crate) enum Endpoint {
         /// The host, as its certificate must name it.
         name: rustls::pki_types::ServerName<'static>,
         settings: Arc<TlsSettings>,
-        /// True if a cluster or a sentinel has named the host. If it is an IP address, the certificate may
-        /// name a host of the URL instead.
+        /// True if a cluster or a sentinel has named the host. If it is an IP address, the
+        /// certificate may name a host of the URL instead.
         is_announced: bool,
     },
     Unix(PathBuf),
@@ -44,8 +44,15 @@ impl Endpoint {
         match self {
             #[cfg(feature = "tls")]
             Self::Tls { settings, .. } => {
-                let name = rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-                Ok(Self::Tls { host, port, name, settings: Arc::clone(settings), is_announced: true })
+                let name = rustls::pki_types::ServerName::try_from(host.clone())
+                    .map_err(io::Error::other)?;
+                Ok(Self::Tls {
+                    host,
+                    port,
+                    name,
+                    settings: Arc::clone(settings),
+                    is_announced: true,
+                })
             }
             _ => Ok(Self::Tcp { host, port }),
         }

@@ -1,7 +1,7 @@
 //! The future of one request on an open connection.
 //!
-//! It reports the outcome to the link: a reply, a broken connection, or a time-out if the caller drops it.
-//! The link uses these reports to decide when to replace the connection.
+//! It reports the outcome to the link: a reply, a broken connection, or a time-out if the caller
+//! drops it. The link uses these reports to decide when to replace the connection.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +17,8 @@ use crate::{clock, protocol};
 
 /// The future of a command's reply.
 pub(crate) enum Executing<'a> {
-    /// On an open connection. The future is written by hand because it is on the hot path: each lock polls
-    /// several of them.
+    /// On an open connection. The future is written by hand because it is on the hot path: each
+    /// lock polls several of them.
     Link(Exchange<'a>),
     /// On a connection that has yet to be made, or by another client.
     Boxed(Answer<'a, Reply>),
@@ -31,7 +31,9 @@ impl Future for Executing<'_> {
         match self.get_mut() {
             Self::Link(exchange) => {
                 let account = &exchange.shared.dialler.address.account;
-                Pin::new(exchange).poll(context).map(|value| Reply::read(value?, account))
+                Pin::new(exchange)
+                    .poll(context)
+                    .map(|value| Reply::read(value?, account))
             }
             Self::Boxed(answer) => answer.as_mut().poll(context),
         }
@@ -55,12 +57,22 @@ enum Stage {
 
 impl<'a> Exchange<'a> {
     pub(crate) fn begin(shared: &'a Arc<Shared>, live: Arc<Connection>, command: Command) -> Self {
-        Self { shared, live, since: clock::coarse_now(), stage: Stage::Unsent(command) }
+        Self {
+            shared,
+            live,
+            since: clock::coarse_now(),
+            stage: Stage::Unsent(command),
+        }
     }
 
     /// An exchange whose command has been sent.
     pub(crate) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
-        Self { shared, live, since: clock::coarse_now(), stage: Stage::Sent(reply) }
+        Self {
+            shared,
+            live,
+            since: clock::coarse_now(),
+            stage: Stage::Sent(reply),
+        }
     }
 }
 

@@ -1,9 +1,9 @@
-//! The handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`, `SELECT`, and the
-//! caller's first commands.
+//! The handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`, `SELECT`,
+//! and the caller's first commands.
 //!
-//! The client requests RESP3 by `HELLO`, and continues in RESP2 if that is refused. Some proxies close the
-//! connection at a command that they do not know. The client then reconnects, and sends fewer commands each
-//! time; see [`HandshakeMode`].
+//! The client requests RESP3 by `HELLO`, and continues in RESP2 if that is refused. Some proxies
+//! close the connection at a command that they do not know. The client then reconnects, and sends
+//! fewer commands each time; see [`HandshakeMode`].
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::node::redis::connect::credentials::Credentials;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::stream::{FirstBytes, connect, speaks_tls};
 use crate::node::redis::faults::{
-    connect_fault, is_closed, is_login_refused, is_transient, refused, socket_fault, speaks_tls_fault,
+    connect_fault, is_closed, is_login_refused, is_transient, refused, socket_fault,
+    speaks_tls_fault,
 };
 use crate::node::redis::wire::{Broken, Command, Driver, ErrorReply, Pending, Value, Wire};
 
@@ -26,8 +27,8 @@ pub(crate) struct Handshake<'a> {
     pub(crate) login: &'a Login,
     pub(crate) account: &'a Account,
     pub(crate) commands: &'a [Command],
-    /// A command with a key, which replaces `commands` if a proxy closes the connection at those. `None` if
-    /// the caller needs their replies.
+    /// A command with a key, which replaces `commands` if a proxy closes the connection at those.
+    /// `None` if the caller needs their replies.
     pub(crate) fallback: Option<&'a Command>,
     /// Called when the server has accepted a connection.
     pub(crate) on_connected: &'a (dyn Fn() + Sync),
@@ -49,7 +50,8 @@ pub(crate) struct Established {
 pub(crate) enum HandshakeMode {
     Full,
     WithoutHello,
-    /// Only the login, and commands with a key. twemproxy closes the connection at any other command.
+    /// Only the login, and commands with a key. twemproxy closes the connection at any other
+    /// command.
     KeysOnly,
 }
 
@@ -65,48 +67,63 @@ impl Handshake<'_> {
     ///
     /// # Errors
     ///
-    /// Also if a reply is a transient error, such as BUSY. The caller would otherwise take it for a lasting
-    /// property of the server.
+    /// Also if a reply is a transient error, such as BUSY. The caller would otherwise take it for a
+    /// lasting property of the server.
     pub(crate) async fn perform(&self) -> Result<Established, NodeFault> {
         let first = self.login.preferred_credentials().await?;
         let established = match self.perform_as(&first).await {
-            Err(refusal @ Failure::WrongPassword(_)) => match self.login.fallback_credentials(&first).await {
-                Some(second) => self.perform_as(&second).await,
-                None if self.login.is_optional && !self.login.may_change() => {
-                    let anonymous = Credentials { user: Some("default".into()), password: None };
-                    self.perform_as(&anonymous).await.or(Err(refusal))
+            Err(refusal @ Failure::WrongPassword(_)) => {
+                match self.login.fallback_credentials(&first).await {
+                    Some(second) => self.perform_as(&second).await,
+                    None if self.login.is_optional && !self.login.may_change() => {
+                        let anonymous = Credentials {
+                            user: Some("default".into()),
+                            password: None,
+                        };
+                        self.perform_as(&anonymous).await.or(Err(refusal))
+                    }
+                    None => Err(refusal),
                 }
-                None => Err(refusal),
-            },
+            }
             established => established,
         };
         match established {
             Ok(established) => {
                 self.login.record_accepted(&established.credentials);
-                self.account.record_user(established.credentials.user.as_deref());
+                self.account
+                    .record_user(established.credentials.user.as_deref());
                 Ok(established)
             }
             // The new password may arrive a moment after the server has it, so waiting may help.
-            Err(Failure::WrongPassword(fault)) if self.login.accepted.lock().is_some() => {
-                Err(NodeFault::refused(fault.code().unwrap_or_default(), fault.to_string()))
-            }
+            Err(Failure::WrongPassword(fault)) if self.login.accepted.lock().is_some() => Err(
+                NodeFault::refused(fault.code().unwrap_or_default(), fault.to_string()),
+            ),
             // Redis closes a plain connection to its TLS port.
             Err(Failure::Closed(_)) if speaks_tls(self.endpoint).await => Err(speaks_tls_fault()),
-            Err(Failure::Closed(fault) | Failure::WrongPassword(fault) | Failure::Other(fault)) => Err(fault),
+            Err(Failure::Closed(fault) | Failure::WrongPassword(fault) | Failure::Other(fault)) => {
+                Err(fault)
+            }
         }
     }
 
     async fn perform_as(&self, credentials: &Credentials) -> Result<Established, Failure> {
-        let best = if self.login.is_resp2 { HandshakeMode::WithoutHello } else { HandshakeMode::Full };
+        let best = if self.login.is_resp2 {
+            HandshakeMode::WithoutHello
+        } else {
+            HandshakeMode::Full
+        };
         let closed = match self.perform_in(best, credentials).await {
             Err(closed @ Failure::Closed(_)) => closed,
             established => return established,
         };
         let without_hello = (best == HandshakeMode::Full).then_some(HandshakeMode::WithoutHello);
-        for mode in without_hello.into_iter().chain(self.fallback.map(|_| HandshakeMode::KeysOnly)) {
+        for mode in without_hello
+            .into_iter()
+            .chain(self.fallback.map(|_| HandshakeMode::KeysOnly))
+        {
             match self.perform_in(mode, credentials).await {
-                // A load balancer also closes connections while its server is down. The server may be back by
-                // now, so the full handshake gets a second try.
+                // A load balancer also closes connections while its server is down. The server may
+                // be back by now, so the full handshake gets a second try.
                 Ok(established) => {
                     return match self.perform_in(best, credentials).await {
                         Err(Failure::Closed(_)) => Ok(established),
@@ -126,15 +143,25 @@ impl Handshake<'_> {
         credentials: &Credentials,
     ) -> Result<Established, Failure> {
         let (first, has_tls) = (FirstBytes::default(), self.endpoint.has_tls());
-        let account = &if self.login.may_change() { credentials.account() } else { self.account.clone() };
+        let account = &if self.login.may_change() {
+            credentials.account()
+        } else {
+            self.account.clone()
+        };
         let transport = connect(self.endpoint, &first).await;
-        let failed = |error: io::Error| Failure::Other(socket_fault(&error, &first.read(), has_tls, account));
+        let failed = |error: io::Error| {
+            Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
+        };
         let (wire, driver) = Wire::new(transport.map_err(failed)?, Box::new(|_| ()));
         (self.on_connected)();
         let mut open = RawConnection { wire, driver };
         let refusal = |error: &ErrorReply| {
             let fault = refused(error.code(), error.details(), account);
-            if is_login_refused(error) { Failure::WrongPassword(fault) } else { Failure::Other(fault) }
+            if is_login_refused(error) {
+                Failure::WrongPassword(fault)
+            } else {
+                Failure::Other(fault)
+            }
         };
         let broke = |broken: Broken| match connect_fault(&broken, &first.read(), has_tls, account) {
             fault if fault.remedy().is_none() && is_closed(&broken) => Failure::Closed(fault),
@@ -155,15 +182,24 @@ impl Handshake<'_> {
             (HandshakeMode::KeysOnly, Some(fallback)) => std::slice::from_ref(fallback),
             _ => self.commands,
         };
-        let login: Vec<_> =
-            auth.iter().chain(&self.login.select()).map(|command| open.wire.send(command)).collect();
-        let pending: Vec<_> = commands.iter().map(|command| open.wire.send(command)).collect();
+        let login: Vec<_> = auth
+            .iter()
+            .chain(&self.login.select())
+            .map(|command| open.wire.send(command))
+            .collect();
+        let pending: Vec<_> = commands
+            .iter()
+            .map(|command| open.wire.send(command))
+            .collect();
         for (index, reply) in login.into_iter().enumerate() {
             if let Value::Error(error) = open.wait_for(reply).await.map_err(broke)? {
                 // A server without logins answers AUTH with a plain error.
-                let is_login = self.login.is_optional && index < auth.iter().len() && error.code() == "ERR";
+                let is_login =
+                    self.login.is_optional && index < auth.iter().len() && error.code() == "ERR";
                 return Err(match refusal(&error) {
-                    Failure::Other(fault) if is_login && !is_final(&error) => Failure::WrongPassword(fault),
+                    Failure::Other(fault) if is_login && !is_final(&error) => {
+                        Failure::WrongPassword(fault)
+                    }
                     failure => failure,
                 });
             }
@@ -177,11 +213,18 @@ impl Handshake<'_> {
                 answer => answers.push(answer),
             }
         }
-        Ok(Established { open, credentials: credentials.clone(), hello, answers, mode })
+        Ok(Established {
+            open,
+            credentials: credentials.clone(),
+            hello,
+            answers,
+            mode,
+        })
     }
 }
 
-/// True if `error` concerns the login or the server's present state, and not the command that received it.
+/// True if `error` concerns the login or the server's present state, and not the command that
+/// received it.
 fn is_final(error: &ErrorReply) -> bool {
     error.code() == "DENIED"
         || is_login_refused(error) && error.code() != "NOAUTH"

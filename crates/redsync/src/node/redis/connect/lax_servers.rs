@@ -1,6 +1,6 @@
 //! Servers that would grant a lease although they should refuse the write: a replica with
-//! `replica-read-only no`, and an old Redis whose scripts ignore `min-replicas-to-write`. The client refuses
-//! in their place, with the error code that a stricter server sends.
+//! `replica-read-only no`, and an old Redis whose scripts ignore `min-replicas-to-write`. The
+//! client refuses in their place, with the error code that a stricter server sends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,14 +17,19 @@ use crate::node::redis::servers::info::{self, field};
 use crate::node::redis::wire::Value;
 
 impl Link {
-    /// Fails if the server was a replica when the client connected, and is now one that takes writes.
+    /// Fails if the server was a replica when the client connected, and is now one that takes
+    /// writes.
     ///
     /// SAFETY RULE (protocol §10): its primary does not see those writes, and grants the same lock.
     pub(super) async fn refuse_replica(&self, live: &Arc<Connection>) -> Result<(), NodeFault> {
         if !live.capabilities.was_replica.load(Relaxed) {
             return Ok(());
         }
-        let reply = Exchange::begin(&self.shared, Arc::clone(live), Command::new("INFO").arg("replication"));
+        let reply = Exchange::begin(
+            &self.shared,
+            Arc::clone(live),
+            Command::new("INFO").arg("replication"),
+        );
         let replication = replies::text(Ok(Reply::read(reply.await?, self.account())?))?;
         if field(&replication, "role") != Some("slave") {
             live.capabilities.was_replica.store(false, Relaxed);
@@ -37,8 +42,9 @@ impl Link {
         Ok(())
     }
 
-    /// Sends a request that may grant or extend a lease. If that is a script which the server would run
-    /// without enough replicas, a plain write follows in the same round trip. It changes nothing.
+    /// Sends a request that may grant or extend a lease. If that is a script which the server would
+    /// run without enough replicas, a plain write follows in the same round trip. It changes
+    /// nothing.
     ///
     /// SAFETY RULE (protocol §10): no script's grant counts where `SET NX` would be refused.
     pub(super) async fn exchange_if_writable(
@@ -47,7 +53,12 @@ impl Link {
         command: Command,
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(live), command);
-        let Some(write) = live.capabilities.has_lax_scripts.then(|| idle_write(&command)).flatten() else {
+        let Some(write) = live
+            .capabilities
+            .has_lax_scripts
+            .then(|| idle_write(&command))
+            .flatten()
+        else {
             return begin(command).await;
         };
         let (value, written) = tokio::join!(biased; begin(command), begin(write));
@@ -60,10 +71,14 @@ impl Link {
     }
 }
 
-/// Returns a write without an effect, in the slot of a script's lock. `None` if `command` is no script.
+/// Returns a write without an effect, in the slot of a script's lock. `None` if `command` is no
+/// script.
 fn idle_write(command: &Command) -> Option<Command> {
     let mut parts = command.parts();
-    let lease = parts.next().filter(|verb| verb.starts_with(b"EVAL")).and_then(|_| parts.nth(2))?;
+    let lease = parts
+        .next()
+        .filter(|verb| verb.starts_with(b"EVAL"))
+        .and_then(|_| parts.nth(2))?;
     let keys = Keys::of_lease(std::str::from_utf8(lease).ok()?);
     Some(Command::new("SET").joined(&keys.none()).arg("").arg("XX"))
 }

@@ -1,12 +1,14 @@
-//! A link to one server: it keeps one connection open, replaces it when necessary, and sends requests on it.
+//! A link to one server: it keeps one connection open, replaces it when necessary, and sends
+//! requests on it.
 //!
-//! All requests share one multiplexed connection. One task connects at a time. Callers wait for it before
-//! their deadlines begin, and fail fast while the server is known to be down. A connection is replaced if it
-//! leaves requests unanswered, or if its server refuses to write and may have been demoted. This module never
-//! sends a request twice.
+//! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
+//! before their deadlines begin, and fail fast while the server is known to be down. A connection
+//! is replaced if it leaves requests unanswered, or if its server refuses to write and may have
+//! been demoted. This module never sends a request twice.
 //!
-//! If the server may fail over, each request that may grant or extend a lease is followed by a check of the
-//! primary's epoch; see `servers::epoch`. `lax_servers` has two more checks of such requests.
+//! If the server may fail over, each request that may grant or extend a lease is followed by a
+//! check of the primary's epoch; see `servers::epoch`. `lax_servers` has two more checks of such
+//! requests.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -46,18 +48,19 @@ use crate::residents::{self, Resident};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
-/// How long a caller waits for a new connection to a server that was down: enough to reach a near one.
+/// How long a caller waits for a new connection to a server that was down: enough to reach a near
+/// one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
 
 /// After this long, a failed attempt to connect says nothing about the next one.
 const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
 
-/// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If it takes
-/// longer, the server probably hangs, and the request's deadline starts to run.
+/// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If
+/// it takes longer, the server probably hangs, and the request's deadline starts to run.
 const RECONNECT_FACTOR: u32 = 3;
 
-/// The back-off after a failed attempt to connect, during which callers fail at once. It doubles with each
-/// failure, with jitter.
+/// The back-off after a failed attempt to connect, during which callers fail at once. It doubles
+/// with each failure, with jitter.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -67,33 +70,33 @@ const SILENCE: Duration = Duration::from_millis(40);
 /// After this many such requests in a row, the connection is replaced.
 const SILENT_REQUESTS: u32 = 2;
 
-/// One such request is enough if the connection was idle for this long. Load balancers and NAT forget idle
-/// connections silently.
+/// One such request is enough if the connection was idle for this long. Load balancers and NAT
+/// forget idle connections silently.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// One is also enough if nothing has been answered for this long since it was sent. On a machine that was
-/// frozen, no clock may show that the connection was idle.
+/// One is also enough if nothing has been answered for this long since it was sent. On a machine
+/// that was frozen, no clock may show that the connection was idle.
 const LONG_SILENCE: Duration = Duration::from_millis(300);
 
-/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some servers
-/// accept every connection and then break it.
+/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
+/// servers accept every connection and then break it.
 const RECONNECT_BURST: u32 = 32;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The error codes of a server that cannot write now: it is a replica, lacks its own replicas, or is loading
-/// data.
+/// The error codes of a server that cannot write now: it is a replica, lacks its own replicas, or
+/// is loading data.
 pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS"];
 
 /// The code of a request that the server has refused because the connection has a subscription.
 pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 
-/// The code of a request that the server has refused because the login has ended, as that of an expired token
-/// does.
+/// The code of a request that the server has refused because the login has ended, as that of an
+/// expired token does.
 pub(crate) const LOGGED_OUT: &str = "NOAUTH";
 
-/// A connection is replaced when its server refuses to write, because the host name may lead to a new primary
-/// by now. If the next server refuses too, its connection is kept for at least this long. That back-off
-/// doubles with each refusal.
+/// A connection is replaced when its server refuses to write, because the host name may lead to a
+/// new primary by now. If the next server refuses too, its connection is kept for at least this
+/// long. That back-off doubles with each refusal.
 const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -122,8 +125,8 @@ pub(crate) struct Shared {
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
-    /// The engine's pace for this node. It learns of each new connection, also of one that a release or a
-    /// waiter opens outside of its scope.
+    /// The engine's pace for this node. It learns of each new connection, also of one that a
+    /// release or a waiter opens outside of its scope.
     pace: Mutex<Option<Arc<Pace>>>,
     is_reported: bool,
 }
@@ -155,7 +158,11 @@ impl Link {
     }
 
     /// A link to a member of a cluster. All members of one node share their `predecessors`.
-    pub(crate) fn member(address: Address, pushes: Arc<Pushes>, predecessors: Arc<Predecessors>) -> Self {
+    pub(crate) fn member(
+        address: Address,
+        pushes: Arc<Pushes>,
+        predecessors: Arc<Predecessors>,
+    ) -> Self {
         Self::of(Dialler::new(address, pushes, predecessors), true)
     }
 
@@ -170,7 +177,11 @@ impl Link {
         let (replaced, demotions) = (Mutex::default(), AtomicU32::new(0));
         let needed = address.replicas;
         let replicas = (needed > 0).then(|| {
-            let address = Address { replicas: 0, failover: Failover::Never, ..address.clone() };
+            let address = Address {
+                replicas: 0,
+                failover: Failover::Never,
+                ..address.clone()
+            };
             Box::new(Replicas::new(needed, Self::new(address, Arc::default())))
         });
         let dialler = Arc::new(dialler);
@@ -185,7 +196,10 @@ impl Link {
             pace: Mutex::default(),
             is_reported,
         };
-        Self { shared: Arc::new(shared), replicas }
+        Self {
+            shared: Arc::new(shared),
+            replicas,
+        }
     }
 
     /// Returns the open connection, if there is one.
@@ -204,16 +218,35 @@ impl Link {
         }
     }
 
-    /// Waits for a connection for as long as a healthy server may need. The attempt goes on after that.
+    /// Waits for a connection for as long as a healthy server may need. The attempt goes on after
+    /// that.
     pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
         let usual = *self.shared.connected_in.lock();
-        let Some(usual) = usual else { return self.connection().await.map(drop) };
-        let has_sentinels = matches!(self.shared.dialler.address.target, Target::SentinelPrimary(_));
-        let for_sentinels = if has_sentinels { sentinel::REPLY_TIMEOUT } else { Duration::ZERO };
-        let limit = (usual * RECONNECT_FACTOR + RECONNECT_GRACE + for_sentinels).min(CONNECT_TIMEOUT);
-        match self.shared.dialler.lookups.timeout(limit, self.connection()).await {
+        let Some(usual) = usual else {
+            return self.connection().await.map(drop);
+        };
+        let has_sentinels = matches!(
+            self.shared.dialler.address.target,
+            Target::SentinelPrimary(_)
+        );
+        let for_sentinels = if has_sentinels {
+            sentinel::REPLY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let limit =
+            (usual * RECONNECT_FACTOR + RECONNECT_GRACE + for_sentinels).min(CONNECT_TIMEOUT);
+        match self
+            .shared
+            .dialler
+            .lookups
+            .timeout(limit, self.connection())
+            .await
+        {
             Some(connected) => connected.map(drop),
-            None => Err(NodeFault::unreachable(format!("no new connection within {limit:.0?}"))),
+            None => Err(NodeFault::unreachable(format!(
+                "no new connection within {limit:.0?}"
+            ))),
         }
     }
 
@@ -226,34 +259,50 @@ impl Link {
                 let mut state = self.shared.state.lock();
                 match &*state {
                     State::Up(live) => return Ok(Arc::clone(live)),
-                    State::Down { fault, retry_at, .. } if Instant::now() < *retry_at => {
+                    State::Down {
+                        fault, retry_at, ..
+                    } if Instant::now() < *retry_at => {
                         return Err(fault.clone());
                     }
-                    // If the task's runtime has ended, the sender is gone. If that runtime is stalled, the
-                    // attempt exceeds its limit. Either way, this caller starts a new attempt.
-                    State::Connecting { done, failed, since, .. }
-                        if done.has_changed().is_ok() && since.elapsed() < limit() =>
-                    {
+                    // If the task's runtime has ended, the sender is gone. If that runtime is
+                    // stalled, the attempt exceeds its limit. Either way, this caller starts a new
+                    // attempt.
+                    State::Connecting {
+                        done,
+                        failed,
+                        since,
+                        ..
+                    } if done.has_changed().is_ok() && since.elapsed() < limit() => {
                         (done.clone(), failed.clone())
                     }
-                    // This caller's own attempt is gone too: its runtime is ending and drops new tasks.
+                    // This caller's own attempt is gone too: its runtime is ending and drops new
+                    // tasks.
                     State::Connecting { .. } if has_tried => {
                         *state = State::Idle;
                         return Err(NodeFault::unreachable("the runtime is ending"));
                     }
                     State::Idle | State::Down { .. } | State::Connecting { .. } => {
                         let (failed, failures) = match &*state {
-                            State::Down { fault, failures, retry_at } => {
-                                ((retry_at.elapsed() < FAILURE_FORGOTTEN).then(|| fault.clone()), *failures)
-                            }
+                            State::Down {
+                                fault,
+                                failures,
+                                retry_at,
+                            } => (
+                                (retry_at.elapsed() < FAILURE_FORGOTTEN).then(|| fault.clone()),
+                                *failures,
+                            ),
                             _ => (None, 0),
                         };
                         let (finished, done) = watch::channel(());
                         has_tried = true;
                         let (since, runtime) = (Instant::now(), Handle::current().id());
                         residents::register(runtime, Arc::<Shared>::downgrade(&self.shared));
-                        *state =
-                            State::Connecting { done: done.clone(), failed: failed.clone(), since, runtime };
+                        *state = State::Connecting {
+                            done: done.clone(),
+                            failed: failed.clone(),
+                            since,
+                            runtime,
+                        };
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
                         if let Some(pace) = Pace::current() {
                             *self.shared.pace.lock() = Some(pace);
@@ -269,7 +318,9 @@ impl Link {
                 // With a time-out, because the task's runtime may be stalled.
                 None => _ = tokio::time::timeout(DIAL_AGAIN, connected).await,
                 Some(fault) => {
-                    _ = tokio::time::timeout(RECONNECT_GRACE, connected).await.map_err(|_| fault)?;
+                    _ = tokio::time::timeout(RECONNECT_GRACE, connected)
+                        .await
+                        .map_err(|_| fault)?;
                 }
             }
         }
@@ -277,7 +328,8 @@ impl Link {
 
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
-        let is_plain = |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
+        let is_plain =
+            |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
         match self.live() {
             Some(live) if command.effect() == Effect::None || is_plain(&live) => {
                 Executing::Link(Exchange::begin(&self.shared, live, command))
@@ -305,7 +357,8 @@ impl Link {
         }
     }
 
-    /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its slot.
+    /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
+    /// slot.
     pub(crate) async fn exchange_with_asking(&self, command: Command) -> Result<Value, NodeFault> {
         let mut live = self.connection().await?;
         if let Some(refusal) = self.refresh_epoch(&mut live).await? {
@@ -322,15 +375,22 @@ impl Link {
         }
     }
 
-    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant leases.
-    /// Reconnects if the marker key's slot has moved to another server.
+    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
+    /// leases. Reconnects if the marker key's slot has moved to another server.
     async fn refresh_epoch(&self, live: &mut Arc<Connection>) -> Result<Option<Value>, NodeFault> {
-        if let Some(sentinels) = live.epoch.as_ref().and_then(|epoch| epoch.sentinels.as_ref()) {
+        if let Some(sentinels) = live
+            .epoch
+            .as_ref()
+            .and_then(|epoch| epoch.sentinels.as_ref())
+        {
             self.poll_sentinels(sentinels, live);
         }
-        let Some(epoch) = live.epoch.as_ref().filter(|epoch| epoch.is_stale()) else { return Ok(None) };
+        let Some(epoch) = live.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
+            return Ok(None);
+        };
         let asked = SystemClock.now();
-        let reply = Exchange::begin(&self.shared, Arc::clone(live), epoch.refresh_command()).await?;
+        let reply =
+            Exchange::begin(&self.shared, Arc::clone(live), epoch.refresh_command()).await?;
         epoch.record_refresh(&reply, asked);
         if has_moved(&reply) {
             self.shared.replace(live, None);
@@ -343,16 +403,23 @@ impl Link {
     /// True if the next reply of the server might have to wait for the sentinels.
     pub(crate) fn must_wait_for_sentinels(&self) -> bool {
         self.may_fail_over()
-            && self
-                .live()
-                .is_some_and(|live| live.epoch.iter().flat_map(|it| &it.sentinels).any(|it| it.is_awaited()))
+            && self.live().is_some_and(|live| {
+                live.epoch
+                    .iter()
+                    .flat_map(|it| &it.sentinels)
+                    .any(|it| it.is_awaited())
+            })
     }
 
-    /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the request's
-    /// deadline.
+    /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the
+    /// request's deadline.
     pub(crate) async fn wait_for_sentinels(&self) {
         let Some(live) = self.live() else { return };
-        let Some(sentinels) = live.epoch.as_ref().and_then(|epoch| epoch.sentinels.as_ref()) else {
+        let Some(sentinels) = live
+            .epoch
+            .as_ref()
+            .and_then(|epoch| epoch.sentinels.as_ref())
+        else {
             return;
         };
         self.poll_sentinels(sentinels, &live);
@@ -361,8 +428,8 @@ impl Link {
         }
     }
 
-    /// Polls the sentinels in the background if that is due, and replaces `live` if they name another
-    /// primary.
+    /// Polls the sentinels in the background if that is due, and replaces `live` if they name
+    /// another primary.
     pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
         let (shared, leading) = (Arc::clone(&self.shared), Arc::downgrade(live));
         sentinels.poll_if_due(&live.runtime, move || {
@@ -372,10 +439,11 @@ impl Link {
         });
     }
 
-    /// Sends a request that may grant or extend a lease, and reads the marker key in the same write.
+    /// Sends a request that may grant or extend a lease, and reads the marker key in the same
+    /// write.
     ///
-    /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in between,
-    /// the marker differs.
+    /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in
+    /// between, the marker differs.
     async fn exchange_with_epoch<F: Future<Output = Result<Value, NodeFault>>>(
         &self,
         live: &Arc<Connection>,
@@ -386,7 +454,8 @@ impl Link {
         let sent = SystemClock.now();
         let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
         let value = value?;
-        // After READONLY, the marker script's error identifies the server that has become a replica.
+        // After READONLY, the marker script's error identifies the server that has become a
+        // replica.
         if !epoch.is_confirmed_by(&shown)
             || matches!(&value, Value::Error(error) if error.code() == "READONLY")
         {
@@ -408,10 +477,11 @@ impl Link {
         Ok(value)
     }
 
-    /// Subscribes to `channel`, once for each connection. Returns false if the user may not subscribe.
+    /// Subscribes to `channel`, once for each connection. Returns false if the user may not
+    /// subscribe.
     ///
-    /// The caller's next request uses this connection or a later one. On a later one, it has to subscribe
-    /// again.
+    /// The caller's next request uses this connection or a later one. On a later one, it has to
+    /// subscribe again.
     pub(crate) async fn subscribe(
         &self,
         name: &LockName,
@@ -444,7 +514,10 @@ impl Link {
             match &reply {
                 Ok(_) => _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed),
                 Err(fault) => {
-                    _ = failed.fetch_add((fault.applied() == Applied::Unknown).into(), Ordering::Relaxed);
+                    _ = failed.fetch_add(
+                        (fault.applied() == Applied::Unknown).into(),
+                        Ordering::Relaxed,
+                    );
                 }
             }
             Ok(!matches!(reply?, Value::Error(_)))
@@ -455,7 +528,9 @@ impl Link {
     /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
     /// `replicas=N`.
     pub(crate) async fn confirm_replicas(&self) -> Result<(), NodeFault> {
-        let Some(replicas) = &self.replicas else { return Ok(()) };
+        let Some(replicas) = &self.replicas else {
+            return Ok(());
+        };
         replicas.confirm(self).await
     }
 
@@ -470,8 +545,8 @@ impl Link {
         Ok(self.known_info())
     }
 
-    /// Closes the connection, so that the next request reconnects and reads INFO again. A replica may have
-    /// been promoted meanwhile.
+    /// Closes the connection, so that the next request reconnects and reads INFO again. A replica
+    /// may have been promoted meanwhile.
     pub(crate) fn disconnect(&self) {
         if let Some(live) = self.live() {
             self.shared.replace(&live, None);
@@ -483,8 +558,8 @@ impl Link {
         self.shared.dialler.address.failover.is_possible()
     }
 
-    /// Returns how long the present server has certainly remembered every lease. `None` if that takes a round
-    /// trip.
+    /// Returns how long the present server has certainly remembered every lease. `None` if that
+    /// takes a round trip.
     pub(crate) fn known_uptime(&self) -> Option<Uptime> {
         if self.may_fail_over() {
             return self
@@ -499,7 +574,10 @@ impl Link {
         if known.is_replica() {
             self.disconnect();
         }
-        self.shared.was_genuine.load(Ordering::Relaxed).then(|| known.uptime(Instant::now()))
+        self.shared
+            .was_genuine
+            .load(Ordering::Relaxed)
+            .then(|| known.uptime(Instant::now()))
     }
 
     /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
@@ -509,16 +587,21 @@ impl Link {
             return Ok(uptime);
         }
         if self.may_fail_over() {
-            return Err(NodeFault::disconnected("it has not shown since when it is the primary"));
+            return Err(NodeFault::disconnected(
+                "it has not shown since when it is the primary",
+            ));
         }
-        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the server. So the
-        // client sends INFO each time.
+        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
+        // server. So the client sends INFO each time.
         let [server, replication, memory] = ServerInfo::commands();
         let [pending @ .., stats] =
-            live.wire.send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
+            live.wire
+                .send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
         let mut answers = [const { String::new() }; 3];
         for (answer, reply) in answers.iter_mut().zip(pending) {
-            let value = self.shared.on_reply(&live, clock::coarse_now(), reply.await)?;
+            let value = self
+                .shared
+                .on_reply(&live, clock::coarse_now(), reply.await)?;
             match Reply::read(value, self.account()) {
                 Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
                 reply => *answer = replies::text(reply)?,
@@ -526,13 +609,19 @@ impl Link {
         }
 
         // The statistics are optional, so a proxy may refuse them in any words.
-        let stats = self.shared.on_reply(&live, clock::coarse_now(), stats.await)?;
+        let stats = self
+            .shared
+            .on_reply(&live, clock::coarse_now(), stats.await)?;
         let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
 
         let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
             return Ok(Uptime::Unknown);
         };
-        Ok(self.shared.history.record_again(server_info.with_command_stats(&stats)).uptime(Instant::now()))
+        Ok(self
+            .shared
+            .history
+            .record_again(server_info.with_command_stats(&stats))
+            .uptime(Instant::now()))
     }
 
     /// Returns the latest INFO, without a round trip.
@@ -556,10 +645,18 @@ impl Shared {
                 return;
             }
             *state = match &connected {
-                Ok(Dialled { connection, server_info, .. }) => {
+                Ok(Dialled {
+                    connection,
+                    server_info,
+                    ..
+                }) => {
                     self.history.record(server_info.clone());
-                    self.was_genuine.store(connection.capabilities.is_genuine, Ordering::Relaxed);
-                    self.pace.lock().iter().for_each(|pace| pace.record_connection());
+                    self.was_genuine
+                        .store(connection.capabilities.is_genuine, Ordering::Relaxed);
+                    self.pace
+                        .lock()
+                        .iter()
+                        .for_each(|pace| pace.record_connection());
                     State::Up(Arc::clone(connection))
                 }
                 Err(fault) => down(fault.clone(), failures),
@@ -569,17 +666,26 @@ impl Shared {
         if self.is_reported {
             self.report(&connected, failures);
         }
-        if let Ok(Dialled { connection, is_gone, .. }) = connected {
+        if let Ok(Dialled {
+            connection,
+            is_gone,
+            ..
+        }) = connected
+        {
             // Waiters that could not reach the server may retry now.
             self.dialler.pushes.interrupted();
-            // The connection's driver runs in this runtime. If the runtime ends, this task ends too, and
-            // gives the connection up.
-            let end = ReplaceOnDrop { shared: Arc::downgrade(&self), live: Arc::downgrade(&connection) };
+            // The connection's driver runs in this runtime. If the runtime ends, this task ends
+            // too, and gives the connection up.
+            let end = ReplaceOnDrop {
+                shared: Arc::downgrade(&self),
+                live: Arc::downgrade(&connection),
+            };
             tokio::spawn(replace_when_closed(end, is_gone));
         }
     }
 
-    /// Reports that a server is lost, and that it is back. Further failures in between are not reported.
+    /// Reports that a server is lost, and that it is back. Further failures in between are not
+    /// reported.
     fn report(&self, connected: &Result<Dialled, NodeFault>, failures: u32) {
         let node = &self.dialler.address.label;
         match connected {
@@ -587,7 +693,9 @@ impl Shared {
                 events::connected(
                     node,
                     failures,
-                    server_info.as_ref().map_or(&[], |server_info| &server_info.health_warnings),
+                    server_info
+                        .as_ref()
+                        .map_or(&[], |server_info| &server_info.health_warnings),
                 );
             }
             Err(fault) if failures == 0 => events::unreachable(node, fault),
@@ -595,8 +703,8 @@ impl Shared {
         }
     }
 
-    /// Updates the connection's health from the outcome of a request that was sent at `since`. Replaces the
-    /// connection if it is broken, logged out, or leads to a demoted server.
+    /// Updates the connection's health from the outcome of a request that was sent at `since`.
+    /// Replaces the connection if it is broken, logged out, or leads to a demoted server.
     pub(crate) fn on_reply(
         &self,
         live: &Arc<Connection>,
@@ -611,7 +719,9 @@ impl Shared {
                 live.used.store(since.as_nanos(), Ordering::Relaxed);
                 match &value {
                     Value::Error(error) if says_demoted(error) => {
-                        if let Some(epoch) = live.epoch.as_ref().filter(|_| error.code() == "READONLY") {
+                        if let Some(epoch) =
+                            live.epoch.as_ref().filter(|_| error.code() == "READONLY")
+                        {
                             epoch.record_replica(error);
                         }
                         self.refused_to_write(live);
@@ -624,7 +734,9 @@ impl Shared {
                         ));
                     }
                     Value::Error(error) if is_for_subscriptions_only(error) => {
-                        self.dialler.failed_subscriptions.store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
+                        self.dialler
+                            .failed_subscriptions
+                            .store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
                         self.replace(live, None);
                         let message = "it serves no locks on a connection with a subscription; waiters poll it from now on";
                         return Err(NodeFault::refused(SUBSCRIBED, message));
@@ -641,14 +753,16 @@ impl Shared {
         }
     }
 
-    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to answer.
-    /// Without this count, a half-open connection would time out for ever, and never be replaced.
+    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to
+    /// answer. Without this count, a half-open connection would time out for ever, and never be
+    /// replaced.
     pub(crate) fn on_timeout(&self, live: &Arc<Connection>, since: protocol::Instant) {
         let waited = clock::coarse_now().saturating_since(since);
         if waited >= SILENCE {
             let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
             let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
-            let is_dead = since.saturating_since(used) >= IDLE || used <= since && waited >= LONG_SILENCE;
+            let is_dead =
+                since.saturating_since(used) >= IDLE || used <= since && waited >= LONG_SILENCE;
             if silent >= SILENT_REQUESTS || is_dead {
                 self.replace(live, None);
             }
@@ -665,12 +779,17 @@ impl Shared {
         };
         let pause = match demotions {
             0 => Duration::ZERO,
-            more => MIN_DEMOTED_BACKOFF.saturating_mul(1 << (more - 1).min(10)).min(MAX_DEMOTED_BACKOFF),
+            more => MIN_DEMOTED_BACKOFF
+                .saturating_mul(1 << (more - 1).min(10))
+                .min(MAX_DEMOTED_BACKOFF),
         };
-        if age < pause || !matches!(&*self.state.lock(), State::Up(present) if Arc::ptr_eq(present, live)) {
+        if age < pause
+            || !matches!(&*self.state.lock(), State::Up(present) if Arc::ptr_eq(present, live))
+        {
             return;
         }
-        self.demotions.store(demotions.saturating_add(1), Ordering::Relaxed);
+        self.demotions
+            .store(demotions.saturating_add(1), Ordering::Relaxed);
         self.replace(live, None);
     }
 
@@ -688,25 +807,33 @@ impl Shared {
                     let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
                     let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
                         .with_reply_too_large(is_too_large);
-                    State::Down { fault, failures: 0, retry_at }
+                    State::Down {
+                        fault,
+                        failures: 0,
+                        retry_at,
+                    }
                 }
             };
             self.history.record_end();
             if gone.since.elapsed() >= SUBSCRIBE_RETRY && !gone.capabilities.has_pushes {
-                self.dialler.failed_subscriptions.store(0, Ordering::Relaxed);
+                self.dialler
+                    .failed_subscriptions
+                    .store(0, Ordering::Relaxed);
             }
         }
         self.dialler.pushes.interrupted();
     }
 
-    /// Counts a replaced connection. If there were too many, returns when the next caller may connect.
+    /// Counts a replaced connection. If there were too many, returns when the next caller may
+    /// connect.
     fn count_replacement(&self) -> Option<Instant> {
         let mut replaced = self.replaced.lock();
         let now = Instant::now();
         let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
         *replaced = Some(full_at);
-        let wait =
-            full_at.saturating_duration_since(now).checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?;
+        let wait = full_at
+            .saturating_duration_since(now)
+            .checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?;
         Some(now + wait)
     }
 }
@@ -726,8 +853,8 @@ impl Resident for Shared {
     }
 }
 
-/// Gives a connection up as soon as the server closes it, so that no request fails for it. Servers and load
-/// balancers close idle connections.
+/// Gives a connection up as soon as the server closes it, so that no request fails for it. Servers
+/// and load balancers close idle connections.
 async fn replace_when_closed(_end: ReplaceOnDrop, mut is_gone: watch::Receiver<bool>) {
     // An error means that the connection's driver is gone, so the connection is too.
     let _ = is_gone.wait_for(|gone| *gone).await;
@@ -756,9 +883,15 @@ fn says_demoted(error: &ErrorReply) -> bool {
 const KEEPS_BREAKING: &str = "the connection keeps breaking soon after it is made";
 
 fn down(fault: NodeFault, failures: u32) -> State {
-    let most = MIN_BACKOFF.saturating_mul(1 << failures.min(10)).min(MAX_BACKOFF);
+    let most = MIN_BACKOFF
+        .saturating_mul(1 << failures.min(10))
+        .min(MAX_BACKOFF);
     let backoff = rand::rng().random_range(most / 2..=most);
-    State::Down { fault, failures: failures.saturating_add(1), retry_at: Instant::now() + backoff }
+    State::Down {
+        fault,
+        failures: failures.saturating_add(1),
+        retry_at: Instant::now() + backoff,
+    }
 }
 
 impl fmt::Display for Link {
@@ -786,15 +919,23 @@ mod tests {
     fn connecting_in_a_runtime_that_has_ended_fails_and_does_not_spin() {
         let (sender, result) = mpsc::channel();
         std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             let handle = runtime.handle().clone();
             drop(runtime);
             let _inside = handle.enter();
-            let link = Link::new(address::parse("redis://127.0.0.1:1").unwrap(), Arc::default());
+            let link = Link::new(
+                address::parse("redis://127.0.0.1:1").unwrap(),
+                Arc::default(),
+            );
             let polled = pin!(link.connection()).poll(&mut Context::from_waker(Waker::noop()));
             sender.send(matches!(polled, Poll::Ready(Err(_)))).unwrap();
         });
-        let failed = result.recv_timeout(Duration::from_secs(10)).expect("it ends");
+        let failed = result
+            .recv_timeout(Duration::from_secs(10))
+            .expect("it ends");
         assert!(failed);
     }
 }

@@ -1,7 +1,7 @@
 //! Look-ups that a connection waits for: the address of a host, or a password.
 //!
-//! They do not count against the time-out for connecting. A resolver whose first name server is down answers
-//! after 5 s, although the Redis server is healthy.
+//! They do not count against the time-out for connecting. A resolver whose first name server is
+//! down answers after 5 s, although the Redis server is healthy.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,16 +36,26 @@ impl Lookups {
     }
 
     /// Runs `connecting`, and counts its look-ups here.
-    pub(crate) fn scope<F: Future>(&self, connecting: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn scope<F: Future>(
+        &self,
+        connecting: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
         CURRENT.scope(self.clone(), connecting)
     }
 
-    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for [`LOOKUP_TIMEOUT`] at
-    /// most.
-    pub(crate) async fn timeout<F: Future>(&self, limit: Duration, connecting: F) -> Option<F::Output> {
+    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for
+    /// [`LOOKUP_TIMEOUT`] at most.
+    pub(crate) async fn timeout<F: Future>(
+        &self,
+        limit: Duration,
+        connecting: F,
+    ) -> Option<F::Output> {
         let (mut connecting, began) = (pin!(connecting), Instant::now());
         let mut since = began;
-        while let Some(left) = limit.checked_sub(since.elapsed()).filter(|left| !left.is_zero()) {
+        while let Some(left) = limit
+            .checked_sub(since.elapsed())
+            .filter(|left| !left.is_zero())
+        {
             if let Ok(connected) = timeout(left.min(CHECKED_EVERY), connecting.as_mut()).await {
                 return Some(connected);
             }
@@ -63,7 +73,11 @@ impl Lookups {
 
     /// Returns how much longer than its time-out an attempt to connect may take.
     pub(crate) fn allowance(&self) -> Duration {
-        if self.0.were_slow.load(Relaxed) { LOOKUP_TIMEOUT } else { Duration::ZERO }
+        if self.0.were_slow.load(Relaxed) {
+            LOOKUP_TIMEOUT
+        } else {
+            Duration::ZERO
+        }
     }
 }
 

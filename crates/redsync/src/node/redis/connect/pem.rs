@@ -1,5 +1,5 @@
-//! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add: text
-//! around the sections, UTF-16, quotes and escaped line ends.
+//! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add:
+//! text around the sections, UTF-16, quotes and escaped line ends.
 
 use std::path::{self, PathBuf};
 use std::{fs, io};
@@ -13,8 +13,8 @@ use crate::protocol::words::utf_16;
 pub(crate) struct Pem {
     /// As the URL has it.
     pub(crate) path: String,
-    /// The same file after the program has changed its directory. `None` for a pipe, which can be read only
-    /// once.
+    /// The same file after the program has changed its directory. `None` for a pipe, which can be
+    /// read only once.
     absolute: Option<PathBuf>,
     content: Vec<u8>,
 }
@@ -23,22 +23,37 @@ impl Pem {
     pub(crate) fn open(path: &str) -> io::Result<Self> {
         let content = fs::read(path)?;
         let absolute = path::absolute(path).ok().filter(|path| path.is_file());
-        Ok(Self { path: path.to_owned(), absolute, content })
+        Ok(Self {
+            path: path.to_owned(),
+            absolute,
+            content,
+        })
     }
 
-    /// Returns the file as it is now. Blocks. The error is a message for a person, and names the file.
+    /// Returns the file as it is now. Blocks. The error is a message for a person, and names the
+    /// file.
     pub(crate) fn read_again(&self) -> Result<Self, String> {
-        let Self { path, absolute: Some(absolute), .. } = self else { return Ok(self.clone()) };
+        let Self {
+            path,
+            absolute: Some(absolute),
+            ..
+        } = self
+        else {
+            return Ok(self.clone());
+        };
         let content = fs::read(absolute).map_err(|error| format!("cannot read {path}: {error}"))?;
-        let read = Self { content, ..self.clone() };
+        let read = Self {
+            content,
+            ..self.clone()
+        };
         if read != *self && read.ends_in_a_first_line() {
             return Err(format!("{path} is cut off"));
         }
         Ok(read)
     }
 
-    /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then parse,
-    /// although some are missing.
+    /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then
+    /// parse, although some are missing.
     fn ends_in_a_first_line(&self) -> bool {
         let text = self.text();
         let last = text.trim_end().lines().next_back().unwrap_or_default();
@@ -47,26 +62,34 @@ impl Pem {
                 || last.starts_with("-----BEGIN ") && !last.contains("-----END "))
     }
 
-    /// Returns all certificates in the file. The error is a message for a person, and names the file.
+    /// Returns all certificates in the file. The error is a message for a person, and names the
+    /// file.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         if self.der_begins_with(SEQUENCE) {
             return Ok(vec![CertificateDer::from(self.content.clone())]);
         }
         let text = self.text();
         let sections = sections(&text).filter(|section| section.is_certificate());
-        let certificates: Vec<_> =
-            sections.map(|section| self.read(section, "CERTIFICATE")).collect::<Result<_, _>>()?;
-        if certificates.is_empty() { Err(self.without("certificate")) } else { Ok(certificates) }
+        let certificates: Vec<_> = sections
+            .map(|section| self.read(section, "CERTIFICATE"))
+            .collect::<Result<_, _>>()?;
+        if certificates.is_empty() {
+            Err(self.without("certificate"))
+        } else {
+            Ok(certificates)
+        }
     }
 
-    /// Returns the first private key in the file. The error is a message for a person, and names the file.
+    /// Returns the first private key in the file. The error is a message for a person, and names
+    /// the file.
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
         if self.der_begins_with(INTEGER) {
             let key = PrivateKeyDer::try_from(self.content.clone());
             return key.map_err(|_| self.without("private key"));
         }
         let text = self.text();
-        let Some(section) = sections(&text).find(|section| section.label.ends_with("PRIVATE KEY")) else {
+        let Some(section) = sections(&text).find(|section| section.label.ends_with("PRIVATE KEY"))
+        else {
             return Err(self.without("private key"));
         };
         if section.label.starts_with("ENCRYPTED") || section.body.contains("ENCRYPTED") {
@@ -104,18 +127,23 @@ impl Pem {
         }
         match sections(&text).next() {
             Some(Section { label, .. }) => {
-                format!("{path} holds no {wanted} in PEM form, but: {}", label.to_ascii_lowercase())
+                format!(
+                    "{path} holds no {wanted} in PEM form, but: {}",
+                    label.to_ascii_lowercase()
+                )
             }
             None => format!("{path} holds no {wanted} in PEM form"),
         }
     }
 
-    /// True for a file in DER form whose first element has this tag: a certificate begins with a sequence, a
-    /// key with a number.
+    /// True for a file in DER form whose first element has this tag: a certificate begins with a
+    /// sequence, a key with a number.
     fn der_begins_with(&self, tag: u8) -> bool {
         let first = match self.content.as_slice() {
             [SEQUENCE, 0x82, _, _, first, ..] | [SEQUENCE, 0x81, _, first, ..] => first,
-            [SEQUENCE, length, first, ..] if self.content.len() == 2 + usize::from(*length) => first,
+            [SEQUENCE, length, first, ..] if self.content.len() == 2 + usize::from(*length) => {
+                first
+            }
             _ => return false,
         };
         *first == tag
@@ -123,8 +151,10 @@ impl Pem {
 
     /// The text around the sections may be damaged, so this does not fail.
     fn text(&self) -> String {
-        let is_utf_16 =
-            matches!(*self.content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..]);
+        let is_utf_16 = matches!(
+            *self.content,
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..]
+        );
         match utf_16(&self.content).filter(|_| is_utf_16) {
             Some(units) => String::from_utf16_lossy(&units),
             None => String::from_utf8_lossy(&self.content).into_owned(),
@@ -145,10 +175,13 @@ impl Section<'_> {
         matches!(self.label, "CERTIFICATE" | "X509 CERTIFICATE")
     }
 
-    /// Returns the body without line ends, also without those that JSON and env files write as `\n`.
+    /// Returns the body without line ends, also without those that JSON and env files write as
+    /// `\n`.
     fn data(&self) -> String {
         let body = self.body.replace("\\n", "").replace("\\r", "");
-        body.chars().filter(|letter| !is_blank(*letter) && !"\"'".contains(*letter)).collect()
+        body.chars()
+            .filter(|letter| !is_blank(*letter) && !"\"'".contains(*letter))
+            .collect()
     }
 }
 
@@ -156,10 +189,16 @@ impl Section<'_> {
 fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
     text.split("-----BEGIN ").skip(1).filter_map(|part| {
         let (label, rest) = part.split_once("-----")?;
-        let (body, has_end) = rest.split_once("-----END ").map_or((rest, false), |(body, _)| (body, true));
-        let section = Section { label, body, has_end };
-        // All data begins with a sequence, which is an M in base64. Anything else is prose that mentions the
-        // `BEGIN` line.
+        let (body, has_end) = rest
+            .split_once("-----END ")
+            .map_or((rest, false), |(body, _)| (body, true));
+        let section = Section {
+            label,
+            body,
+            has_end,
+        };
+        // All data begins with a sequence, which is an M in base64. Anything else is prose that
+        // mentions the `BEGIN` line.
         (section.data().starts_with('M') || body.contains("ENCRYPTED")).then_some(section)
     })
 }

@@ -1,5 +1,6 @@
-//! Opens the byte stream to a server: TCP, TLS over TCP, or a unix socket. It records the server's first
-//! bytes, so that a fault can say what answered if it is not Redis, or if only one side uses TLS.
+//! Opens the byte stream to a server: TCP, TLS over TCP, or a unix socket. It records the server's
+//! first bytes, so that a fault can say what answered if it is not Redis, or if only one side uses
+//! TLS.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -21,12 +22,22 @@ use crate::runtime::spare::spawn_blocking;
 use crate::sync::Mutex;
 use crate::sys;
 
-/// Resolves the name and connects. `first` keeps the first bytes from the server, before TLS decrypts them.
-pub(crate) async fn connect(endpoint: &Endpoint, first: &FirstBytes) -> io::Result<Box<dyn Transport>> {
+/// Resolves the name and connects. `first` keeps the first bytes from the server, before TLS
+/// decrypts them.
+pub(crate) async fn connect(
+    endpoint: &Endpoint,
+    first: &FirstBytes,
+) -> io::Result<Box<dyn Transport>> {
     match endpoint {
         Endpoint::Tcp { host, port } => Ok(Box::new(first.record(connect_tcp(host, *port).await?))),
         #[cfg(feature = "tls")]
-        Endpoint::Tls { host, port, name, settings, is_announced } => {
+        Endpoint::Tls {
+            host,
+            port,
+            name,
+            settings,
+            is_announced,
+        } => {
             let config = settings.config(*is_announced).await;
             let stream = connect_tcp(host, *port).await?;
             let peer = stream.peer_addr()?;
@@ -44,8 +55,9 @@ pub(crate) async fn connect(endpoint: &Endpoint, first: &FirstBytes) -> io::Resu
     }
 }
 
-/// Finds out whether a server that does not answer a TLS handshake speaks plain Redis. Such a server takes
-/// the handshake for the beginning of a line, and waits for the rest. Never completes for other servers.
+/// Finds out whether a server that does not answer a TLS handshake speaks plain Redis. Such a
+/// server takes the handshake for the beginning of a line, and waits for the rest. Never completes
+/// for other servers.
 #[cfg(feature = "tls")]
 async fn plain_answer(peer: SocketAddr) -> Vec<u8> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -66,20 +78,30 @@ async fn plain_answer(peer: SocketAddr) -> Vec<u8> {
     }
 }
 
-/// True if the server answers a TLS handshake. Called after it has closed a plain connection without a reply,
-/// as Redis does on its TLS port.
+/// True if the server answers a TLS handshake. Called after it has closed a plain connection
+/// without a reply, as Redis does on its TLS port.
 #[cfg(feature = "tls")]
 pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
-    let Endpoint::Tcp { host, port } = endpoint else { return false };
+    let Endpoint::Tcp { host, port } = endpoint else {
+        return false;
+    };
     let shaking_hands = async {
-        let (first, config) = (FirstBytes::default(), crate::node::redis::connect::tls::probe_config().ok()?);
+        let (first, config) = (
+            FirstBytes::default(),
+            crate::node::redis::connect::tls::probe_config().ok()?,
+        );
         let name = rustls::pki_types::ServerName::try_from(host.clone()).ok()?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         // The handshake always fails. Only the first bytes of the answer matter.
-        let _ = connector.connect(name, first.record(connect_tcp(host, *port).await.ok()?)).await;
+        let _ = connector
+            .connect(name, first.record(connect_tcp(host, *port).await.ok()?))
+            .await;
         Some(matches!(first.read().as_slice(), [0x15 | 0x16, 0x03, ..]))
     };
-    matches!(tokio::time::timeout(PROBE, shaking_hands).await, Ok(Some(true)))
+    matches!(
+        tokio::time::timeout(PROBE, shaking_hands).await,
+        Ok(Some(true))
+    )
 }
 
 #[cfg(not(feature = "tls"))]
@@ -95,7 +117,10 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
         (None, _) => return Err(io::Error::other("no address found for host")),
         (Some(only), None) => Pace::step(TcpStream::connect(only)).await?,
         (Some(first), Some(second)) => {
-            Pace::step(first_to_answer([first, second].into_iter().chain(addresses))).await?
+            Pace::step(first_to_answer(
+                [first, second].into_iter().chain(addresses),
+            ))
+            .await?
         }
     };
     tune(&stream);
@@ -125,11 +150,11 @@ async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Res
     Err(failure)
 }
 
-/// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server within
-/// seconds, even without requests.
+/// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server
+/// within seconds, even without requests.
 ///
-/// A system may refuse any of these options, as Windows Server 2016 does the number of probes. Locks are safe
-/// without them, because each request has a time-out.
+/// A system may refuse any of these options, as Windows Server 2016 does the number of probes.
+/// Locks are safe without them, because each request has a time-out.
 fn tune(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let socket = SockRef::from(stream);
@@ -150,7 +175,10 @@ impl FirstBytes {
 
     /// Wraps `stream` so that its first bytes are kept here.
     pub(crate) fn record<S>(&self, stream: S) -> Recorded<S> {
-        Recorded { stream, first: Some(self.clone()) }
+        Recorded {
+            stream,
+            first: Some(self.clone()),
+        }
     }
 
     pub(crate) fn read(&self) -> Vec<u8> {

@@ -15,15 +15,18 @@ use rustls::{
 
 use crate::node::redis::connect::pem::Pem;
 
-/// Builds the settings for connections to a server. A server at an IP address may have the certificate of one
-/// of `hosts`.
+/// Builds the settings for connections to a server. A server at an IP address may have the
+/// certificate of one of `hosts`.
 pub(crate) fn config(
     trust: &Trust,
     hosts: &[ServerName<'static>],
     identity: Option<&Identity>,
 ) -> Result<ClientConfig, String> {
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        Trust::Only(verifier) => Arc::new(SignedOrPinned { hosts: hosts.to_vec(), ..verifier.clone() }),
+        Trust::Only(verifier) => Arc::new(SignedOrPinned {
+            hosts: hosts.to_vec(),
+            ..verifier.clone()
+        }),
         Trust::Anyone => Arc::new(Anyone(provider())),
     };
     let config = ClientConfig::builder_with_provider(provider())
@@ -45,8 +48,8 @@ pub(crate) enum Trust {
 }
 
 impl Trust {
-    /// Trusts the system's authorities unless `authorities` names others. The error is a message for a
-    /// person, and names the file.
+    /// Trusts the system's authorities unless `authorities` names others. The error is a message
+    /// for a person, and names the file.
     pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, String> {
         SignedOrPinned::new(authorities).map(Self::Only)
     }
@@ -55,10 +58,14 @@ impl Trust {
 /// The client's certificate and its key.
 pub(crate) type Identity = Arc<dyn ResolvesClientCert>;
 
-/// Builds the settings for a handshake that always fails. It only shows whether the server speaks TLS.
+/// Builds the settings for a handshake that always fails. It only shows whether the server speaks
+/// TLS.
 pub(crate) fn probe_config() -> Result<ClientConfig, Error> {
-    let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
+    let config =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(config
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth())
 }
 
 #[allow(
@@ -72,9 +79,9 @@ fn provider() -> Arc<CryptoProvider> {
 fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
     let found = rustls_native_certs::load_native_certs();
     match found.errors.first() {
-        Some(error) if found.certs.is_empty() => {
-            Err(format!("the system's certificate authorities cannot be read: {error}"))
-        }
+        Some(error) if found.certs.is_empty() => Err(format!(
+            "the system's certificate authorities cannot be read: {error}"
+        )),
         None if found.certs.is_empty() => {
             Err("this system has no certificate authorities; name one: ca=FILE".to_owned())
         }
@@ -86,11 +93,17 @@ fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
 pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String> {
     let provider = provider();
     let (chain, read) = (certificate.certificates()?, key.private_key()?);
-    let mismatch = || format!("{} and {} do not belong together", certificate.path, key.path);
+    let mismatch = || {
+        format!(
+            "{} and {} do not belong together",
+            certificate.path, key.path
+        )
+    };
     let certified = match CertifiedKey::from_der(chain.clone(), read.clone_key(), &provider) {
         Ok(certified) => certified,
         Err(Error::InconsistentKeys(_)) => return Err(mismatch()),
-        // This library cannot check a certificate of version 1. The server decides whether to accept it.
+        // This library cannot check a certificate of version 1. The server decides whether to
+        // accept it.
         Err(Error::InvalidCertificate(_)) => {
             let signing = provider.key_provider.load_private_key(read);
             let signing = signing.map_err(|error| format!("{}: {error}", key.path))?;
@@ -98,7 +111,11 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String>
             let is_in = |public: &[u8], own: &CertificateDer<'_>| {
                 own.windows(public.len()).any(|part| part == public)
             };
-            if signing.public_key().zip(chain.first()).is_some_and(|(public, own)| !is_in(&public, own)) {
+            if signing
+                .public_key()
+                .zip(chain.first())
+                .is_some_and(|(public, own)| !is_in(&public, own))
+            {
                 return Err(mismatch());
             }
             CertifiedKey::new(chain, signing)
@@ -108,13 +125,13 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String>
     Ok(Arc::new(SingleCertAndKey::from(certified)))
 }
 
-/// Trusts certificates that an authority has signed, and the exact certificate in `ca=FILE`, even if that is
-/// marked as an authority.
+/// Trusts certificates that an authority has signed, and the exact certificate in `ca=FILE`, even
+/// if that is marked as an authority.
 ///
-/// `openssl req -x509` makes such certificates: self-signed, and marked as an authority. By the usual rules,
-/// an authority cannot be a server. Here the URL names this certificate byte for byte, so the server that has
-/// its key is the right one. All other checks stay: the dates, the host's name, and the proof that the server
-/// has the key.
+/// `openssl req -x509` makes such certificates: self-signed, and marked as an authority. By the
+/// usual rules, an authority cannot be a server. Here the URL names this certificate byte for byte,
+/// so the server that has its key is the right one. All other checks stay: the dates, the host's
+/// name, and the proof that the server has the key.
 #[derive(Clone, Debug)]
 pub(crate) struct SignedOrPinned {
     signed: Arc<WebPkiServerVerifier>,
@@ -136,15 +153,25 @@ impl SignedOrPinned {
                 let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
                 if added == 0 {
                     let path = &pem.path;
-                    return Err(format!("{path} holds no certificate that can be trusted as an authority"));
+                    return Err(format!(
+                        "{path} holds no certificate that can be trusted as an authority"
+                    ));
                 }
             }
             None => _ = roots.add_parsable_certificates(trusted.iter().cloned()),
         }
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
         let signed = signed.build().map_err(|error| error.to_string())?;
-        let pinned = if authorities.is_some() { trusted } else { Vec::new() };
-        Ok(Self { signed, pinned, hosts: Vec::new() })
+        let pinned = if authorities.is_some() {
+            trusted
+        } else {
+            Vec::new()
+        };
+        Ok(Self {
+            signed,
+            pinned,
+            hosts: Vec::new(),
+        })
     }
 }
 
@@ -158,19 +185,31 @@ impl ServerCertVerifier for SignedOrPinned {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verify = |name: &ServerName<'_>| {
-            match self.signed.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
+            match self.signed.verify_server_cert(
+                end_entity,
+                intermediates,
+                name,
+                ocsp_response,
+                now,
+            ) {
                 // rustls checks the dates before it returns this error.
-                Err(error) if is_authority_as_server(&error) && self.pinned.contains(end_entity) => {
+                Err(error)
+                    if is_authority_as_server(&error) && self.pinned.contains(end_entity) =>
+                {
                     verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
                     Ok(ServerCertVerified::assertion())
                 }
                 verified => verified,
             }
         };
-        // A provider's servers announce IP addresses, and share the certificate of the endpoint. A server
-        // with that key could also answer for the URL's host, so accepting it adds no trust.
+        // A provider's servers announce IP addresses, and share the certificate of the endpoint. A
+        // server with that key could also answer for the URL's host, so accepting it adds no trust.
         verify(server_name).or_else(|error| match server_name {
-            ServerName::IpAddress(_) => self.hosts.iter().find_map(|host| verify(host).ok()).ok_or(error),
+            ServerName::IpAddress(_) => self
+                .hosts
+                .iter()
+                .find_map(|host| verify(host).ok())
+                .ok_or(error),
             _ => Err(error),
         })
     }
@@ -181,7 +220,8 @@ impl ServerCertVerifier for SignedOrPinned {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, certificate, signed)
+        self.signed
+            .verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -190,7 +230,8 @@ impl ServerCertVerifier for SignedOrPinned {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, certificate, signed)
+        self.signed
+            .verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -198,8 +239,8 @@ impl ServerCertVerifier for SignedOrPinned {
     }
 }
 
-/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and can
-/// pretend to be the server.
+/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and
+/// can pretend to be the server.
 #[derive(Debug)]
 struct Anyone(Arc<CryptoProvider>);
 
@@ -261,13 +302,16 @@ impl Failure {
                 CertificateError::UnknownIssuer => {
                     "; if it is the right server, name the authority that signed its certificate: ca=FILE"
                 }
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                CertificateError::NotValidForName
+                | CertificateError::NotValidForNameContext { .. } => {
                     "; write the host as its certificate has it, or make one with this name (subjectAltName)"
                 }
                 _ if is_authority_as_server(error) => {
                     "; it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
                 }
-                CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
+                CertificateError::Other(other)
+                    if other.to_string().contains("UnsupportedCertVersion") =>
+                {
                     "; the server's certificate is of version 1, which names no host: make one of version 3, with \
                      subjectAltName"
                 }

@@ -1,8 +1,8 @@
 //! The TLS settings of a node, which are reloaded when its certificate files change.
 //!
-//! Each new connection reads the files, and the settings change if their content has. Programs replace such
-//! files one at a time, and not always atomically. So the last good authorities, and the last good pair of
-//! certificate and key, stay in use until new ones are complete.
+//! Each new connection reads the files, and the settings change if their content has. Programs
+//! replace such files one at a time, and not always atomically. So the last good authorities, and
+//! the last good pair of certificate and key, stay in use until new ones are complete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,8 @@ pub(crate) struct TlsOptions {
 /// The TLS settings for all servers of one URL.
 pub(crate) struct TlsSettings {
     pub(crate) is_verified: bool,
-    /// `None` if the URL names no file. The reader holds the lock, so a file system that hangs blocks only
-    /// one thread.
+    /// `None` if the URL names no file. The reader holds the lock, so a file system that hangs
+    /// blocks only one thread.
     files: Option<Arc<tokio::sync::Mutex<Loaded>>>,
     configs: Mutex<Configs>,
 }
@@ -41,19 +41,35 @@ impl TlsSettings {
     pub(crate) fn new(options: TlsOptions) -> Result<Self, String> {
         let is_verified = options.verifies;
         let has_files = options.authorities.is_some() || options.client.is_some();
-        let trust = if is_verified { Trust::new(options.authorities.as_ref())? } else { Trust::Anyone };
-        let identity = options.client.as_ref().map(|(certificate, key)| tls::identity(certificate, key));
-        let loaded = Loaded { trust, identity: identity.transpose()?, options };
+        let trust = if is_verified {
+            Trust::new(options.authorities.as_ref())?
+        } else {
+            Trust::Anyone
+        };
+        let identity = options
+            .client
+            .as_ref()
+            .map(|(certificate, key)| tls::identity(certificate, key));
+        let loaded = Loaded {
+            trust,
+            identity: identity.transpose()?,
+            options,
+        };
         let configs = Mutex::new(loaded.configs()?);
-        Ok(Self { is_verified, files: has_files.then(|| Arc::new(loaded.into())), configs })
+        Ok(Self {
+            is_verified,
+            files: has_files.then(|| Arc::new(loaded.into())),
+            configs,
+        })
     }
 
-    /// Returns the settings for a new connection. `is_announced` is true for a server that a cluster or a
-    /// sentinel has named.
+    /// Returns the settings for a new connection. `is_announced` is true for a server that a
+    /// cluster or a sentinel has named.
     pub(crate) async fn config(self: &Arc<Self>, is_announced: bool) -> Arc<ClientConfig> {
         if let Some(files) = &self.files {
             let reading = async {
-                let (mut loaded, settings) = (Arc::clone(files).lock_owned().await, Arc::clone(self));
+                let (mut loaded, settings) =
+                    (Arc::clone(files).lock_owned().await, Arc::clone(self));
                 let read = move || {
                     if loaded.read_again()
                         && let Ok(configs) = loaded.configs()
@@ -67,7 +83,11 @@ impl TlsSettings {
             let _ = tokio::time::timeout(SLOW_FILES, reading).await;
         }
         let configs = self.configs.lock();
-        Arc::clone(if is_announced { &configs.announced } else { &configs.named })
+        Arc::clone(if is_announced {
+            &configs.announced
+        } else {
+            &configs.named
+        })
     }
 }
 
@@ -90,7 +110,9 @@ impl Loaded {
     }
 
     fn read_authorities(&mut self) -> Result<bool, String> {
-        let Some(known) = &mut self.options.authorities else { return Ok(false) };
+        let Some(known) = &mut self.options.authorities else {
+            return Ok(false);
+        };
         let read = known.read_again()?;
         if read == *known {
             return Ok(false);
@@ -101,7 +123,9 @@ impl Loaded {
     }
 
     fn read_client(&mut self) -> Result<bool, String> {
-        let Some(known) = &mut self.options.client else { return Ok(false) };
+        let Some(known) = &mut self.options.client else {
+            return Ok(false);
+        };
         let read = (known.0.read_again()?, known.1.read_again()?);
         if read == *known {
             return Ok(false);
@@ -113,7 +137,10 @@ impl Loaded {
 
     fn configs(&self) -> Result<Configs, String> {
         let config = |hosts| tls::config(&self.trust, hosts, self.identity.as_ref()).map(Arc::new);
-        Ok(Configs { named: config(&[])?, announced: config(&self.options.hosts)? })
+        Ok(Configs {
+            named: config(&[])?,
+            announced: config(&self.options.hosts)?,
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Examines a server for its operator: whether it grants locks, and what may make it forget them.
 //!
-//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows whether the
-//! server accepts writes.
+//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows
+//! whether the server accepts writes.
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;
@@ -23,10 +23,12 @@ use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
 use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime, Withheld,
+    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime,
+    Withheld,
 };
 
-/// What a server says about itself, and what it means for locks: the result of [`RedisNode::examine`].
+/// What a server says about itself, and what it means for locks: the result of
+/// [`RedisNode::examine`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Examination {
@@ -40,28 +42,28 @@ pub struct Examination {
     pub withheld_for: Option<Duration>,
     /// How long the server takes to answer: the fastest of three requests.
     pub round_trip: Duration,
-    /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is behind. It
-    /// may be wrong by half the round trip.
+    /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is
+    /// behind. It may be wrong by half the round trip.
     pub clock_ahead_micros: Option<i64>,
     /// The findings, the worst first. Empty if all is well.
     pub findings: Vec<Finding>,
 }
 
 impl RedisNode {
-    /// Examines whether the server can keep locks with this expiry, and says what to change. It is for
-    /// operators: the command `redsync doctor` prints it.
+    /// Examines whether the server can keep locks with this expiry, and says what to change. It is
+    /// for operators: the command `redsync doctor` prints it.
     ///
     /// `max_expiry` is the longest expiry of any client, if it is known; see
-    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the votes of restarted
-    /// nodes do not count; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
+    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the votes of
+    /// restarted nodes do not count; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
     ///
-    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses `CONFIG GET` if
-    /// the user may.
+    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses
+    /// `CONFIG GET` if the user may.
     ///
     /// # Errors
     ///
-    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into a
-    /// finding. There is no deadline: a hung server may never answer.
+    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into
+    /// a finding. There is no deadline: a hung server may never answer.
     ///
     /// # Cancel safety
     ///
@@ -72,48 +74,67 @@ impl RedisNode {
         max_expiry: Option<Expiry>,
         restart_guard: bool,
     ) -> Result<Examination, NodeFault> {
-        let name =
-            LockName::new("redsync-doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+        let name = LockName::new("redsync-doctor")
+            .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
         self.connect(Some(&name)).await?;
         // If the server refuses the marker script, a later check reports why.
         let uptime = self.uptime(&name).await.ok();
         let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
-        let ServerReport { info, fsync, replicas_needed } =
-            read_report(|command| self.execute(command)).await?;
+        let ServerReport {
+            info,
+            fsync,
+            replicas_needed,
+        } = read_report(|command| self.execute(command)).await?;
         let mut findings = Vec::new();
         let mut withheld_for = None;
         if let Some(wrong) = self.wrong_role(&name, &info).await? {
             // The operator has to name another server, so other findings do not matter.
             findings.push(wrong);
         } else {
-            // First, because a refusal may end the connection, and the server's capabilities are unknown
-            // then.
+            // First, because a refusal may end the connection, and the server's capabilities are
+            // unknown then.
             let cautious = self.proxy_note(&name, &info);
             let obstacle = self.obstacle(&name, &info).await?;
-            findings.extend([obstacle, slowness(round_trip, expiry), cautious].into_iter().flatten());
+            findings.extend(
+                [obstacle, slowness(round_trip, expiry), cautious]
+                    .into_iter()
+                    .flatten(),
+            );
             if !self.may_fail_over() {
                 findings.extend(unguarded_failover(&info));
             }
             match &self.server {
                 Server::Cluster(cluster) => findings.extend(primaries(cluster).await?),
-                _ => findings.extend(lock_loss_risks(&info, &replicas_needed, self.is_under_sentinel())),
+                _ => findings.extend(lock_loss_risks(
+                    &info,
+                    &replicas_needed,
+                    self.is_under_sentinel(),
+                )),
             }
             if let Server::Link(link) = &self.server {
                 let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
                 findings.extend(unconfirmed(&info, needed));
             }
             if self.may_fail_over() {
-                findings.extend(self.slow_failover(expiry, max_expiry.unwrap_or(expiry)).await);
+                findings.extend(
+                    self.slow_failover(expiry, max_expiry.unwrap_or(expiry))
+                        .await,
+                );
             }
             if restart_guard {
-                if let Some(withheld) =
-                    withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry.unwrap_or(expiry))
-                {
+                if let Some(withheld) = withheld(
+                    uptime.unwrap_or(Uptime::Unknown),
+                    max_expiry.unwrap_or(expiry),
+                ) {
                     withheld_for = withheld.wait;
-                    // If the server refuses the marker script, an earlier finding explains the unknown
-                    // uptime.
-                    let is_explained = findings.iter().any(|finding| finding.severity == Severity::Error);
-                    findings.extend((withheld.wait.is_some() || !is_explained).then(|| restarted(withheld)));
+                    // If the server refuses the marker script, an earlier finding explains the
+                    // unknown uptime.
+                    let is_explained = findings
+                        .iter()
+                        .any(|finding| finding.severity == Severity::Error);
+                    findings.extend(
+                        (withheld.wait.is_some() || !is_explained).then(|| restarted(withheld)),
+                    );
                 }
             } else {
                 findings.extend(forgetting(&info, &fsync));
@@ -122,9 +143,21 @@ impl RedisNode {
         findings.sort_by_key(|finding| Reverse(finding.severity));
         let shown = |name: &str| info::field(&info, name).map(|value| clean(value, info::SHOWN));
         // Compatible servers also show the version of Redis that they imitate.
-        let server = ["Valkey", "Kvrocks", "Dragonfly", "Garnet", "Upstash", "Redis"]
-            .into_iter()
-            .find_map(|name| Some(format!("{name} {}", shown(&format!("{}_version", name.to_lowercase()))?)));
+        let server = [
+            "Valkey",
+            "Kvrocks",
+            "Dragonfly",
+            "Garnet",
+            "Upstash",
+            "Redis",
+        ]
+        .into_iter()
+        .find_map(|name| {
+            Some(format!(
+                "{name} {}",
+                shown(&format!("{}_version", name.to_lowercase()))?
+            ))
+        });
         Ok(Examination {
             server,
             run_id: shown("run_id"),
@@ -148,7 +181,9 @@ impl RedisNode {
             };
             let took = sent.elapsed();
             if took < fastest.0 {
-                let middle = i64::try_from(wall).unwrap_or(i64::MAX).saturating_add(half_in_micros(took));
+                let middle = i64::try_from(wall)
+                    .unwrap_or(i64::MAX)
+                    .saturating_add(half_in_micros(took));
                 fastest = (took, time.map(|time| time.saturating_sub(middle)));
             }
         }
@@ -158,7 +193,8 @@ impl RedisNode {
     /// Finds a replica, or a member of a cluster that shares the locks with others.
     async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
         let is_off = matches!(&self.server, Server::Link(link) if link.shared.dialler.address.failover == Failover::Off);
-        if let Some(replica) = flaws::replica(info).filter(|_| !is_off || info::is_read_only(info)) {
+        if let Some(replica) = flaws::replica(info).filter(|_| !is_off || info::is_read_only(info))
+        {
             return Ok(Some(finding(Severity::Error, replica)));
         }
         let is_cluster = info::field(info, "cluster_enabled") == Some("1")
@@ -176,11 +212,15 @@ impl RedisNode {
         }
         let message = "it is a member of a cluster, and keeps only some of the locks";
         let finding = Finding::new(Severity::Error, "cluster_member", message);
-        Ok(Some(finding.with_fix(faults::AS_CLUSTER).with_remedy(Remedy::Node)))
+        Ok(Some(
+            finding
+                .with_fix(faults::AS_CLUSTER)
+                .with_remedy(Remedy::Node),
+        ))
     }
 
-    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one member
-    /// does.
+    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one
+    /// member does.
     async fn serves_any_key(&self, name: &LockName) -> bool {
         for key in keys::spread(name, 16) {
             if self.execute(Command::new("GET").arg(key)).await.is_err() {
@@ -196,7 +236,10 @@ impl RedisNode {
 
     /// Finds what keeps the server from granting, releasing or handing over locks.
     async fn obstacle(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        let write = Command::new("SET").joined(&Keys::of(name).none()).arg("").arg("XX");
+        let write = Command::new("SET")
+            .joined(&Keys::of(name).none())
+            .arg("")
+            .arg("XX");
         match self.execute(write).await {
             // The user's key patterns cover its real locks, and need not cover the doctor's key.
             Err(fault) if fault.kind() == FaultKind::Refused && !is_denied(&fault) => {
@@ -223,16 +266,24 @@ impl RedisNode {
         }
         let user = self.account().acl_user();
         let message = format!("user {user} lacks permissions to take and release locks");
-        let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
-        Ok(Some(finding.with_fix(format!("ACL SETUSER {user} {}", commands.join(" ")))))
+        let finding =
+            Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
+        Ok(Some(finding.with_fix(format!(
+            "ACL SETUSER {user} {}",
+            commands.join(" ")
+        ))))
     }
 
-    /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits otherwise.
+    /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
+    /// otherwise.
     async fn failing_script(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
-        let token =
-            Token::from_text("@doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+        let token = Token::from_text("@doctor")
+            .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
         let claim = Claim::new(name.clone(), token, Expiry::MAX);
-        let released = self.release_lease(name, &claim.token, Succession::HandOver).await.map(drop);
+        let released = self
+            .release_lease(name, &claim.token, Succession::HandOver)
+            .await
+            .map(drop);
         match released.and(self.extend_lease(&claim, IfFree::Leave).await) {
             // The user's key patterns need not cover the doctor's key.
             Err(fault) if fault.kind() == FaultKind::Refused => {
@@ -242,44 +293,66 @@ impl RedisNode {
         }
     }
 
-    /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the fast
-    /// paths off.
+    /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the
+    /// fast paths off.
     fn proxy_note(&self, name: &LockName, info: &str) -> Option<Finding> {
-        let (is_genuine, has_pushes) =
-            self.capabilities(name, |capabilities| (capabilities.is_genuine, capabilities.has_pushes));
+        let (is_genuine, has_pushes) = self.capabilities(name, |capabilities| {
+            (capabilities.is_genuine, capabilities.has_pushes)
+        });
         if is_genuine || matches!(self.server, Server::Client { .. }) {
             return None;
         }
-        let fields = [("run_id", "a run id"), ("master_replid", "a replication id")];
-        let hidden =
-            fields.into_iter().filter(|(field, _)| info::field(info, field).is_none()).map(|(_, what)| what);
+        let fields = [
+            ("run_id", "a run id"),
+            ("master_replid", "a replication id"),
+        ];
+        let hidden = fields
+            .into_iter()
+            .filter(|(field, _)| info::field(info, field).is_none())
+            .map(|(_, what)| what);
         let mut lacks: Vec<&str> = match info {
             "" => vec!["INFO"],
-            _ => hidden.chain(info::uptime_in(info).is_none().then_some("an uptime")).collect(),
+            _ => hidden
+                .chain(info::uptime_in(info).is_none().then_some("an uptime"))
+                .collect(),
         };
         lacks.extend((!has_pushes).then_some("RESP3"));
-        let lacks =
-            if lacks.is_empty() { String::new() } else { format!(" (it lacks {})", lacks.join(", ")) };
-        // A proxy shows no role. If it shows an uptime, that is one shard's.
-        let unseen = match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some()) {
-            [true, _] => "",
-            [false, true] => ", and redsync cannot see restarts or replicas",
-            [false, false] => ", and redsync cannot see restarts, replicas or eviction",
+        let lacks = if lacks.is_empty() {
+            String::new()
+        } else {
+            format!(" (it lacks {})", lacks.join(", "))
         };
-        let message =
-            format!("it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}");
+        // A proxy shows no role. If it shows an uptime, that is one shard's.
+        let unseen =
+            match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some()) {
+                [true, _] => "",
+                [false, true] => ", and redsync cannot see restarts or replicas",
+                [false, false] => ", and redsync cannot see restarts, replicas or eviction",
+            };
+        let message = format!(
+            "it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}"
+        );
         Some(Finding::new(Severity::Note, "cautious", message))
     }
 
     /// Finds what keeps the server from notifying waiters.
-    async fn push_problem(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
+    async fn push_problem(
+        &self,
+        name: &LockName,
+        info: &str,
+    ) -> Result<Option<Finding>, NodeFault> {
         // One for the whole process, so that a program that examines its nodes often has only one
         // subscription.
         static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
-        // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops subscribing.
+        // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops
+        // subscribing.
         let mut contact = self.push_channel(&CLIENT, name).await;
         for _ in 0..MAX_FAILED_SUBSCRIPTIONS {
-            contact = if contact.is_err() { self.push_channel(&CLIENT, name).await } else { contact };
+            contact = if contact.is_err() {
+                self.push_channel(&CLIENT, name).await
+            } else {
+                contact
+            };
         }
         let (contact, user) = (contact?, self.account().acl_user());
         let (has_pushes, is_cluster) = self.capabilities(name, |it| (it.has_pushes, it.is_cluster));
@@ -293,13 +366,19 @@ impl RedisNode {
             return Ok(Some(with_rules(finding, "subscribe")));
         };
         let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
-        let message = "it does not notify waiters, so they get a free lock up to a third of its expiry late";
+        let message =
+            "it does not notify waiters, so they get a free lock up to a third of its expiry late";
         let finding = Finding::new(Severity::Warning, "no_notification", message);
-        match self.execute(Command::new(publish).arg(channel).arg("")).await {
+        match self
+            .execute(Command::new(publish).arg(channel).arg(""))
+            .await
+        {
             Ok(Reply::Int(1..)) => Ok(None),
             // Waiters poll such a server, too.
             Ok(_) if !self.capabilities(name, |capabilities| capabilities.is_genuine) => Ok(None),
-            Err(fault) if fault.code() == Some(SUBSCRIBED) => Box::pin(self.push_problem(name, info)).await,
+            Err(fault) if fault.code() == Some(SUBSCRIBED) => {
+                Box::pin(self.push_problem(name, info)).await
+            }
             Err(fault) if is_denied(&fault) => Ok(Some(with_rules(finding, "publish"))),
             Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
             _ => Ok(Some(finding)),
@@ -307,10 +386,11 @@ impl RedisNode {
     }
 }
 
-/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None` if no rule
-/// helps.
+/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None`
+/// if no rule helps.
 fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
-    let is_before = |first| info::version(info, "redis_version").is_some_and(|version| version < first);
+    let is_before =
+        |first| info::version(info, "redis_version").is_some_and(|version| version < first);
     match is_cluster {
         true if is_before([7, 0, 0]) => None,
         true => Some(format!("+s{verb} &{{*}}:redsync:redsync:grants:*")),
@@ -330,13 +410,20 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
     execute: impl Fn(Command) -> F,
 ) -> Result<ServerReport, NodeFault> {
     let setting = |name: &str| execute(Command::new("CONFIG").arg("GET").arg(name));
-    let (info, fsync, replicas_needed) =
-        tokio::join!(execute(Command::new("INFO")), setting("appendfsync"), setting("min-replicas-to-write"));
-    Ok(ServerReport { info: text(info)?, fsync: text(fsync)?, replicas_needed: text(replicas_needed)? })
+    let (info, fsync, replicas_needed) = tokio::join!(
+        execute(Command::new("INFO")),
+        setting("appendfsync"),
+        setting("min-replicas-to-write")
+    );
+    Ok(ServerReport {
+        info: text(info)?,
+        fsync: text(fsync)?,
+        replicas_needed: text(replicas_needed)?,
+    })
 }
 
-/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if the server
-/// refuses.
+/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if
+/// the server refuses.
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
     replies::text(reply.map(|reply| match reply {
         Reply::Array(mut parts) => parts.pop().unwrap_or(Reply::Nil),
@@ -349,14 +436,17 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
     let mut findings = Vec::new();
     for (address, link) in cluster.links().await? {
         let found = match read_report(|command| link.execute(command)).await {
-            Ok(ServerReport { info, replicas_needed, .. }) => lock_loss_risks(&info, &replicas_needed, false),
+            Ok(ServerReport {
+                info,
+                replicas_needed,
+                ..
+            }) => lock_loss_risks(&info, &replicas_needed, false),
             Err(fault) => vec![fault.into()],
         };
-        findings.extend(
-            found
-                .into_iter()
-                .map(|finding| Finding { message: format!("{address}: {}", finding.message), ..finding }),
-        );
+        findings.extend(found.into_iter().map(|finding| Finding {
+            message: format!("{address}: {}", finding.message),
+            ..finding
+        }));
     }
     Ok(findings)
 }
@@ -364,11 +454,17 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
 /// Finds what makes a server lose locks while it runs.
 fn lock_loss_risks(info: &str, replicas_needed: &str, is_under_sentinel: bool) -> Vec<Finding> {
     let cut_off = flaws::cut_off(info).filter(|_| is_under_sentinel);
-    let flaws = flaws::replica(info).into_iter().chain(flaws::risks(info)).chain(cut_off);
+    let flaws = flaws::replica(info)
+        .into_iter()
+        .chain(flaws::risks(info))
+        .chain(cut_off);
     // Under Sentinel, the warning replaces the note.
     let of_replicas = replicas(info, replicas_needed).into_iter();
     let of_replicas = of_replicas.filter(|it| !is_under_sentinel || it.kind != flaws::CUT_OFF.kind);
-    flaws.map(|flaw| finding(Severity::Warning, flaw)).chain(of_replicas).collect()
+    flaws
+        .map(|flaw| finding(Severity::Warning, flaw))
+        .chain(of_replicas)
+        .collect()
 }
 
 fn finding(severity: Severity, flaw: Flaw) -> Finding {
@@ -377,11 +473,17 @@ fn finding(severity: Severity, flaw: Flaw) -> Finding {
 
 /// Reads the reply to `TIME`.
 fn micros(reply: &Reply) -> Option<i64> {
-    let Reply::Array(parts) = reply else { return None };
-    let [Reply::Text(seconds), Reply::Text(micros)] = parts.as_slice() else { return None };
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
+    let [Reply::Text(seconds), Reply::Text(micros)] = parts.as_slice() else {
+        return None;
+    };
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
     // Envoy's second field is the whole time.
-    number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)? % 1_000_000)
+    number(seconds)?
+        .checked_mul(1_000_000)?
+        .checked_add(number(micros)? % 1_000_000)
 }
 
 fn half_in_micros(duration: Duration) -> i64 {
@@ -400,20 +502,27 @@ fn slowness(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
     let message = format!(
         "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, and some need {ROUND_TRIPS} round trips"
     );
-    Some(Finding::new(severity, "slow", message).with_fix("use a larger timeout factor or a longer expiry"))
+    Some(
+        Finding::new(severity, "slow", message)
+            .with_fix("use a larger timeout factor or a longer expiry"),
+    )
 }
 
 /// Returns why a node that has been up for `uptime` does not vote.
 fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
     let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
-    Quarantine::of(expiry, drift).vote(uptime, Duration::ZERO).err()
+    Quarantine::of(expiry, drift)
+        .vote(uptime, Duration::ZERO)
+        .err()
 }
 
 fn restarted(withheld: Withheld) -> Finding {
     match withheld.wait {
         Some(wait) => {
-            let message =
-                format!("it restarted or took over, and its vote counts again in {}", in_words(wait));
+            let message = format!(
+                "it restarted or took over, and its vote counts again in {}",
+                in_words(wait)
+            );
             Finding::new(Severity::Note, "restarted", message)
         }
         None => {
@@ -428,7 +537,8 @@ fn restarted(withheld: Withheld) -> Finding {
 /// Finds replicas that may take over an address whose URL does not allow for that.
 fn unguarded_failover(info: &str) -> Option<Finding> {
     info::field(info, "connected_slaves").filter(|count| *count != "0")?;
-    let message = "it has replicas: if one takes over this address, it may grant a lock that is still held";
+    let message =
+        "it has replicas: if one takes over this address, it may grant a lock that is still held";
     let fix = "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://";
     Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
 }
@@ -439,7 +549,8 @@ fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
     let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
         _ if is_dragonfly => (
             Severity::Warning,
-            "a restart makes it forget who holds its locks (Dragonfly has no append-only file)".to_owned(),
+            "a restart makes it forget who holds its locks (Dragonfly has no append-only file)"
+                .to_owned(),
             "turn the restart guard on",
         ),
         (Some("0"), _) => (
@@ -450,41 +561,57 @@ fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
         (None, _) | (_, "" | "always") => return None,
         (_, fsync) => (
             Severity::Note,
-            format!("a crash of its machine makes it forget the latest locks (appendfsync {fsync})"),
+            format!(
+                "a crash of its machine makes it forget the latest locks (appendfsync {fsync})"
+            ),
             "set appendfsync always, or turn the restart guard on",
         ),
     };
     Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
 }
 
-/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs; empty if it is
-/// unknown.
+/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs;
+/// empty if it is unknown.
 fn replicas(info: &str, needed: &str) -> Vec<Finding> {
     // A replica reports every second.
     const LAG: u64 = 2;
-    let replicas: Vec<&str> = (0..).map_while(|n| info::field(info, &format!("slave{n}"))).collect();
+    let replicas: Vec<&str> = (0..)
+        .map_while(|n| info::field(info, &format!("slave{n}")))
+        .collect();
     let mut findings = Vec::new();
     for replica in &replicas {
         let part = |name: &str| {
             let mut parts = replica.split(',').filter_map(|part| part.split_once('='));
-            parts.find_map(|(part, value)| (part == name).then_some(value)).unwrap_or("?")
+            parts
+                .find_map(|(part, value)| (part == name).then_some(value))
+                .unwrap_or("?")
         };
         let (state, lag) = (part("state"), part("lag"));
         if state != "online" || lag.parse().is_ok_and(|lag: u64| lag > LAG) {
             let (ip, port) = (part("ip"), part("port"));
-            let message =
-                format!("its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it loses locks");
+            let message = format!(
+                "its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it loses locks"
+            );
             findings.push(Finding::new(Severity::Warning, "replica_behind", message));
         }
     }
     let count = replicas.len();
     if needed == "0" && count > 0 {
         let message = "after a failover, it may still grant locks until it notices";
-        findings.push(finding(Severity::Note, Flaw { message: message.into(), ..flaws::CUT_OFF }));
+        findings.push(finding(
+            Severity::Note,
+            Flaw {
+                message: message.into(),
+                ..flaws::CUT_OFF
+            },
+        ));
     }
     if needed == "1" && count == 1 {
-        let message = "after a failover, no lock can be taken until a replica follows the new primary";
-        findings.push(Finding::new(Severity::Note, "one_replica", message).with_fix("add a second replica"));
+        let message =
+            "after a failover, no lock can be taken until a replica follows the new primary";
+        findings.push(
+            Finding::new(Severity::Note, "one_replica", message).with_fix("add a second replica"),
+        );
     }
     findings
 }
@@ -492,10 +619,12 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
 /// Returns a finding if too few replicas can confirm leases.
 fn unconfirmed(info: &str, needed: u32) -> Option<Finding> {
     let count: u32 = info::field(info, "connected_slaves")?.parse().ok()?;
-    let message =
-        format!("only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})");
-    (count < needed)
-        .then(|| Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others"))
+    let message = format!(
+        "only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})"
+    );
+    (count < needed).then(|| {
+        Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others")
+    })
 }
 
 #[cfg(test)]
@@ -505,10 +634,16 @@ mod tests {
     #[test]
     fn a_replica_that_is_behind_is_a_warning() {
         let info = |state, lag| {
-            format!("role:master\r\nslave0:ip=10.0.0.9,port=6379,state={state},offset=1,lag={lag}\r\n")
+            format!(
+                "role:master\r\nslave0:ip=10.0.0.9,port=6379,state={state},offset=1,lag={lag}\r\n"
+            )
         };
         assert_eq!(replicas(&info("online", 1), "2"), []);
-        assert_eq!(replicas(&info("online", 1), ""), [], "the setting is unknown");
+        assert_eq!(
+            replicas(&info("online", 1), ""),
+            [],
+            "the setting is unknown"
+        );
         assert_eq!(replicas("role:master\r\n", "0"), []);
         let behind = &replicas(&info("online", 12), "2")[0];
         assert_eq!(behind.severity, Severity::Warning);
@@ -518,7 +653,10 @@ mod tests {
         );
         assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
         let fix = replicas(&info("online", 0), "0")[0].fix.clone();
-        assert_eq!(fix.as_deref(), Some("set min-replicas-to-write 1 and min-replicas-max-lag 1"));
+        assert_eq!(
+            fix.as_deref(),
+            Some("set min-replicas-to-write 1 and min-replicas-max-lag 1")
+        );
         assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
         assert_eq!(unconfirmed("connected_slaves:1\r\n", 1), None);
         assert_eq!(
@@ -529,8 +667,9 @@ mod tests {
 
     #[test]
     fn only_a_synchronous_log_keeps_every_lock() {
-        let severity =
-            |log, fsync| forgetting(&format!("aof_enabled:{log}\r\n"), fsync).map(|finding| finding.severity);
+        let severity = |log, fsync| {
+            forgetting(&format!("aof_enabled:{log}\r\n"), fsync).map(|finding| finding.severity)
+        };
         assert_eq!(severity(0, "everysec"), Some(Severity::Warning));
         assert_eq!(severity(1, "everysec"), Some(Severity::Note));
         assert_eq!(severity(1, "always"), None);
@@ -539,20 +678,31 @@ mod tests {
 
     #[test]
     fn a_suggested_rule_for_channels_exists_in_the_server_s_version() {
-        let rules =
-            |version, is_cluster| channel_rules(&format!("redis_version:{version}"), is_cluster, "subscribe");
+        let rules = |version, is_cluster| {
+            channel_rules(&format!("redis_version:{version}"), is_cluster, "subscribe")
+        };
         assert_eq!(rules("6.0.16", false).unwrap(), "+subscribe");
-        assert_eq!(rules("6.2.0", false).unwrap(), "+subscribe &redsync:grants:*");
+        assert_eq!(
+            rules("6.2.0", false).unwrap(),
+            "+subscribe &redsync:grants:*"
+        );
         assert_eq!(rules("6.2.14", true), None);
-        assert_eq!(rules("7.0.0", true).unwrap(), "+ssubscribe &{*}:redsync:redsync:grants:*");
+        assert_eq!(
+            rules("7.0.0", true).unwrap(),
+            "+ssubscribe &{*}:redsync:redsync:grants:*"
+        );
     }
 
     #[test]
     fn a_request_needs_time_for_several_round_trips() {
         let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
-        let severity =
-            |millis| slowness(Duration::from_millis(millis), expiry).map(|finding| finding.severity);
-        assert_eq!([133, 134, 399].map(severity), [None, Some(Severity::Warning), Some(Severity::Warning)]);
+        let severity = |millis| {
+            slowness(Duration::from_millis(millis), expiry).map(|finding| finding.severity)
+        };
+        assert_eq!(
+            [133, 134, 399].map(severity),
+            [None, Some(Severity::Warning), Some(Severity::Warning)]
+        );
         assert_eq!(severity(400), Some(Severity::Error));
     }
 }

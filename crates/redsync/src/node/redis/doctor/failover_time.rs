@@ -1,9 +1,9 @@
 //! How long a failover takes, and which expiry outlasts it.
 //!
-//! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It has half of
-//! the expiry for that: at worst, a third is over when the primary fails, and `redsync run` ends its command
-//! when a sixth is left. That half must cover the time until a replica takes over, plus the time for which a
-//! cut-off former primary may go on granting.
+//! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It
+//! has half of the expiry for that: at worst, a third is over when the primary fails, and
+//! `redsync run` ends its command when a sixth is left. That half must cover the time until a
+//! replica takes over, plus the time for which a cut-off former primary may go on granting.
 
 use std::time::Duration;
 
@@ -19,34 +19,59 @@ use crate::node::redis::{RedisNode, Server};
 use crate::protocol::Expiry;
 
 impl RedisNode {
-    /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers do not
-    /// show their settings.
-    pub(crate) async fn slow_failover(&self, expiry: Expiry, max_expiry: Expiry) -> Option<Finding> {
+    /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the
+    /// servers do not show their settings.
+    pub(crate) async fn slow_failover(
+        &self,
+        expiry: Expiry,
+        max_expiry: Expiry,
+    ) -> Option<Finding> {
         let (detector, silence, live) = match &self.server {
             Server::Link(link) => match &link.shared.dialler.address.target {
-                Target::SentinelPrimary(watched) => {
-                    (Detector::Sentinels, down_after_of(watched).await?, link.live()?)
-                }
+                Target::SentinelPrimary(watched) => (
+                    Detector::Sentinels,
+                    down_after_of(watched).await?,
+                    link.live()?,
+                ),
                 Target::Server(_) => (Detector::Provider, Duration::ZERO, link.live()?),
             },
             Server::Cluster(cluster) => {
-                let shown =
-                    self.execute(Command::new("CONFIG").arg("GET").arg(Detector::Cluster.setting())).await;
+                let shown = self
+                    .execute(
+                        Command::new("CONFIG")
+                            .arg("GET")
+                            .arg(Detector::Cluster.setting()),
+                    )
+                    .await;
                 let silence = Duration::from_millis(text(shown).ok()?.parse().ok()?);
-                (Detector::Cluster, silence, cluster.link(None).await.ok()?.1.live()?)
+                (
+                    Detector::Cluster,
+                    silence,
+                    cluster.link(None).await.ok()?.1.live()?,
+                )
             }
             Server::Client { .. } => return None,
         };
         let cut_off = live.epoch.as_ref()?.present().cut_off;
-        detector.too_slow(silence, cut_off, expiry.as_duration(), max_expiry.as_duration())
+        detector.too_slow(
+            silence,
+            cut_off,
+            expiry.as_duration(),
+            max_expiry.as_duration(),
+        )
     }
 }
 
 /// Returns the largest `down-after-milliseconds` of the sentinels.
 pub(crate) async fn down_after_of(watched: &SentinelPrimary) -> Option<Duration> {
     let command = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
-    let answers =
-        query_all(&watched.sentinels, (&watched.login, &watched.account), &command, |_| false).await;
+    let answers = query_all(
+        &watched.sentinels,
+        (&watched.login, &watched.account),
+        &command,
+        |_| false,
+    )
+    .await;
     answers
         .iter()
         .filter_map(|(_, answer)| down_after(answer.as_ref().ok()?))
@@ -56,7 +81,10 @@ pub(crate) async fn down_after_of(watched: &SentinelPrimary) -> Option<Duration>
 
 /// Reads the answer to `SENTINEL MASTER`.
 fn down_after(answer: &Value) -> Option<u64> {
-    std::str::from_utf8(value_of(answer, Detector::Sentinels.setting())?).ok()?.parse().ok()
+    std::str::from_utf8(value_of(answer, Detector::Sentinels.setting())?)
+        .ok()?
+        .parse()
+        .ok()
 }
 
 /// What detects the failure of a primary.
@@ -77,12 +105,12 @@ impl Detector {
         }
     }
 
-    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how long a
-    /// primary may be unresponsive before it counts as failed.
+    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how
+    /// long a primary may be unresponsive before it counts as failed.
     ///
-    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a `silence`
-    /// of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to 3.3 s with 1 s, and
-    /// 4.3 to 5.0 s with 3 s.
+    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a
+    /// `silence` of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to
+    /// 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
     pub(crate) fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
         let takeover = match self {
             Self::Sentinels => silence + Duration::from_millis(2_500),
@@ -109,8 +137,9 @@ impl Detector {
             false => format!("--expiry {expiry:?}"),
         };
         let setting = self.setting();
-        let message =
-            format!("if a primary crashes, holders may lose locks with an expiry of less than {least:?}");
+        let message = format!(
+            "if a primary crashes, holders may lose locks with an expiry of less than {least:?}"
+        );
         let (usual, more) = match self {
             Self::Sentinels => (Duration::from_secs(3), " and min-replicas-max-lag 1"),
             Self::Cluster => (Duration::from_secs(2), ""),
@@ -144,12 +173,19 @@ mod tests {
     fn half_of_the_expiry_covers_the_takeover_and_the_former_primary() {
         let seconds = Duration::from_secs;
         let found = |detector: Detector, silence, cut_off, expiry| {
-            let found =
-                detector.too_slow(seconds(silence), seconds(cut_off), seconds(expiry), seconds(10))?;
+            let found = detector.too_slow(
+                seconds(silence),
+                seconds(cut_off),
+                seconds(expiry),
+                seconds(10),
+            )?;
             found.fix
         };
         assert_eq!(found(Detector::Cluster, 1, 2, 10), None);
-        assert_eq!(found(Detector::Cluster, 1, 2, 8).as_deref(), Some("use --expiry 10s"));
+        assert_eq!(
+            found(Detector::Cluster, 1, 2, 8).as_deref(),
+            Some("use --expiry 10s")
+        );
         assert_eq!(
             found(Detector::Cluster, 5, 6, 8).as_deref(),
             Some(

@@ -34,17 +34,29 @@ impl Finding {
     /// A finding without a fix.
     pub fn new(severity: Severity, kind: &'static str, message: impl Into<String>) -> Self {
         let message = clean(&message.into(), NodeFault::MESSAGE_CHARS);
-        Self { severity, kind, message, fix: None, remedy: None }
+        Self {
+            severity,
+            kind,
+            message,
+            fix: None,
+            remedy: None,
+        }
     }
 
     /// Returns the finding with what to do about it.
     #[must_use]
     pub fn with_fix(self, fix: impl Into<String>) -> Self {
-        Self { fix: Some(clean(&fix.into(), NodeFault::MESSAGE_CHARS)), ..self }
+        Self {
+            fix: Some(clean(&fix.into(), NodeFault::MESSAGE_CHARS)),
+            ..self
+        }
     }
 
     pub(crate) fn with_remedy(self, remedy: Remedy) -> Self {
-        Self { remedy: Some(remedy), ..self }
+        Self {
+            remedy: Some(remedy),
+            ..self
+        }
     }
 }
 
@@ -52,6 +64,9 @@ impl Finding {
 impl From<NodeFault> for Finding {
     fn from(fault: NodeFault) -> Self {
         let finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());
-        Self { remedy: fault.remedy(), ..finding }
+        Self {
+            remedy: fault.remedy(),
+            ..finding
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Runs a script on the node's server: by `EVALSHA`, and after `NOSCRIPT` by `EVAL`.
 //!
-//! A script is sent again only if the server refused it without running it. Errors about permissions and key
-//! types are followed up, so that the fault names the missing ACL rule or the wrong key.
+//! A script is sent again only if the server refused it without running it. Errors about
+//! permissions and key types are followed up, so that the fault names the missing ACL rule or the
+//! wrong key.
 
 use super::Script;
 use crate::node::redis::client::{Command, Reply};
@@ -12,8 +13,8 @@ use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 
 impl RedisNode {
-    /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a replica,
-    /// runs it once more on the next connection, which may reach the new primary.
+    /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a
+    /// replica, runs it once more on the next connection, which may reach the new primary.
     pub(crate) async fn run_on_primary(
         &self,
         name: &LockName,
@@ -37,7 +38,10 @@ impl RedisNode {
         keys: &[Key<'_>],
         with_arguments: impl Fn(Command) -> Command,
     ) -> Result<Reply, NodeFault> {
-        match (self.evaluate(name, script, keys, with_arguments).await, keys) {
+        match (
+            self.evaluate(name, script, keys, with_arguments).await,
+            keys,
+        ) {
             (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
                 Err(Box::pin(self.name_wrong_type(fault, *lease, *queue)).await)
             }
@@ -48,8 +52,8 @@ impl RedisNode {
         }
     }
 
-    /// Names the key with the wrong type, because the server's error does not. The lease is read again: if it
-    /// is a text, the queue is the culprit.
+    /// Names the key with the wrong type, because the server's error does not. The lease is read
+    /// again: if it is a text, the queue is the culprit.
     async fn name_wrong_type(&self, fault: NodeFault, lease: Key<'_>, queue: Key<'_>) -> NodeFault {
         match self.execute(Command::new("GET").joined(&lease)).await {
             Ok(Reply::Text(_) | Reply::Nil) => {
@@ -58,13 +62,18 @@ impl RedisNode {
                     queue.concat()
                 );
                 let of_queue = NodeFault::refused("WRONGTYPE", message);
-                if fault.applied() == Applied::Unknown { of_queue.perhaps_applied() } else { of_queue }
+                if fault.applied() == Applied::Unknown {
+                    of_queue.perhaps_applied()
+                } else {
+                    of_queue
+                }
             }
             _ => fault,
         }
     }
 
-    /// Runs a script by EVALSHA. If the server does not have the script, or loads none, runs it by EVAL.
+    /// Runs a script by EVALSHA. If the server does not have the script, or loads none, runs it by
+    /// EVAL.
     pub(crate) async fn evaluate(
         &self,
         name: &LockName,
@@ -82,10 +91,12 @@ impl RedisNode {
         self.execute(with_arguments(script.by_source(keys))).await
     }
 
-    /// True if the caller should repeat the refused request. The server could not write, so it applied
-    /// nothing, and its connection was given up. The next one may reach the new primary.
+    /// True if the caller should repeat the refused request. The server could not write, so it
+    /// applied nothing, and its connection was given up. The next one may reach the new primary.
     pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
-        fault.code().is_some_and(|code| DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code))
+        fault
+            .code()
+            .is_some_and(|code| DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code))
             && matches!(&self.server, Server::Link(link) if link.live().is_none())
     }
 }

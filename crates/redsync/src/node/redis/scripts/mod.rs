@@ -1,12 +1,14 @@
-//! The Lua scripts that run on the server. Each `.lua` file has a header with its keys, arguments and reply.
+//! The Lua scripts that run on the server. Each `.lua` file has a header with its keys, arguments
+//! and reply.
 //!
-//! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as `--#include
-//! lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file, once per process. The
-//! names after the colon are the file's locals that the script uses. A file in `lib/` includes nothing; its
-//! header says what must precede it.
+//! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as
+//! `--#include lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file,
+//! once per process. The names after the colon are the file's locals that the script uses. A file
+//! in `lib/` includes nothing; its header says what must precede it.
 //!
-//! Each script declares every key that it uses, the lease first: proxies choose the shard by it, and
-//! Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or as a number.
+//! Each script declares every key that it uses, the lease first: proxies choose the shard by it,
+//! and Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or
+//! as a number.
 
 mod eval;
 
@@ -67,7 +69,11 @@ impl Script {
     fn new(effect: Effect, file: &str) -> Self {
         let mut source = String::new();
         assemble(file, &mut source);
-        Self { hash: sha1_smol::Sha1::from(&source).digest().to_string(), source, effect }
+        Self {
+            hash: sha1_smol::Sha1::from(&source).digest().to_string(),
+            source,
+            effect,
+        }
     }
 
     /// Loads the script into the server's cache without running it.
@@ -77,7 +83,11 @@ impl Script {
 
     /// The beginning of a call, before the number of keys.
     pub(crate) fn head(&self, needs_source: bool) -> Command {
-        let (verb, script) = if needs_source { ("EVAL", &self.source) } else { ("EVALSHA", &self.hash) };
+        let (verb, script) = if needs_source {
+            ("EVAL", &self.source)
+        } else {
+            ("EVALSHA", &self.hash)
+        };
         Command::with_room(verb, 2, script.len()).arg(script)
     }
 
@@ -92,8 +102,8 @@ impl Script {
     }
 }
 
-/// Appends `file` with its includes to `source`. Strips comments and indentation: they are half of the bytes
-/// that each new connection sends, and that both sides hash.
+/// Appends `file` with its includes to `source`. Strips comments and indentation: they are half of
+/// the bytes that each new connection sends, and that both sides hash.
 fn assemble(file: &str, source: &mut String) {
     for line in file.split_inclusive('\n').map(str::trim_ascii_start) {
         if !line.starts_with("--") {
@@ -109,7 +119,9 @@ fn include_in(line: &str) -> Option<(&'static str, &str)> {
     let rest = line.strip_prefix("--#include ")?.trim_ascii_end();
     let (path, names) = rest.split_once(": ").unwrap_or((rest, ""));
     let Some((_, included)) = LIB.iter().find(|(known, _)| *known == path) else {
-        unreachable!("the scripts are constants, and a unit test resolves all their includes: {path}");
+        unreachable!(
+            "the scripts are constants, and a unit test resolves all their includes: {path}"
+        );
     };
     Some((included, names))
 }
@@ -118,10 +130,14 @@ fn called(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
     // Room for a token and a few numbers.
     const ARGUMENTS: (usize, usize) = (5, 120);
     let bytes: usize = keys.iter().flatten().map(|part| part.len()).sum();
-    let command =
-        Command::with_room(verb, 2 + keys.len() + ARGUMENTS.0, script.len() + 1 + bytes + ARGUMENTS.1);
+    let command = Command::with_room(
+        verb,
+        2 + keys.len() + ARGUMENTS.0,
+        script.len() + 1 + bytes + ARGUMENTS.1,
+    );
     let command = command.arg(script).number(keys.len() as u64);
-    keys.iter().fold(command, |command, key| command.joined(key))
+    keys.iter()
+        .fold(command, |command, key| command.joined(key))
 }
 
 #[cfg(test)]
@@ -133,19 +149,29 @@ mod tests {
     #[test]
     fn an_include_line_names_exactly_the_locals_that_the_script_uses() {
         for (path, file) in FILES {
-            let code = file.lines().filter(|line| !line.trim_start().starts_with("--"));
+            let code = file
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("--"));
             let outside_of_strings = code.flat_map(|line| line.split('\'').step_by(2));
             let used: BTreeSet<_> = outside_of_strings.flat_map(words).collect();
             for (included, names) in file.lines().filter_map(include_in) {
-                let declarations = included.lines().filter_map(|line| line.strip_prefix("local "));
-                let locals = declarations.flat_map(|line| words(line.split(['=', '(']).next().unwrap()));
+                let declarations = included
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("local "));
+                let locals =
+                    declarations.flat_map(|line| words(line.split(['=', '(']).next().unwrap()));
                 let needed = locals.filter(|local| *local != "function" && used.contains(local));
-                assert_eq!(words(names).collect::<BTreeSet<_>>(), needed.collect(), "{path}");
+                assert_eq!(
+                    words(names).collect::<BTreeSet<_>>(),
+                    needed.collect(),
+                    "{path}"
+                );
             }
         }
     }
 
     fn words(text: &str) -> impl Iterator<Item = &str> {
-        text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty())
+        text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+            .filter(|word| !word.is_empty())
     }
 }

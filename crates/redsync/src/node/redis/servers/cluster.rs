@@ -1,11 +1,11 @@
 //! A Redis Cluster: each lock is on the primary that keeps its slot.
 //!
-//! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a slot
-//! replies `MOVED` or `ASK` without applying the request, so the client follows the redirection. It never
-//! repeats a request whose outcome is unknown.
+//! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a
+//! slot replies `MOVED` or `ASK` without applying the request, so the client follows the
+//! redirection. It never repeats a request whose outcome is unknown.
 //!
-//! A hung primary sends no redirection. So while a request has no reply, the client polls the other members
-//! for the slot map.
+//! A hung primary sends no redirection. So while a request has no reply, the client polls the other
+//! members for the slot map.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,20 +82,26 @@ impl Cluster {
         self.members.may_fail_over()
     }
 
-    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a slot that is
-    /// just moving.
+    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a
+    /// slot that is just moving.
     ///
-    /// The caller's deadline ends it. A request is repeated only if a server has refused it or never received
-    /// it.
+    /// The caller's deadline ends it. A request is repeated only if a server has refused it or
+    /// never received it.
     pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
         let slot = key_of(&command).map(slot_of);
         let (mut pause, mut moves) = (FIRST_PAUSE, 0);
         while moves < MAX_MOVES {
             let (address, link) = self.link(slot).await?;
-            let value = match self.unless_replaced(slot, &address, link.exchange(command.clone())).await {
+            let value = match self
+                .unless_replaced(slot, &address, link.exchange(command.clone()))
+                .await
+            {
                 Ok(value) => value,
                 Err(fault) => {
-                    let has_moved = self.link(slot).await.is_ok_and(|(present, _)| present != address);
+                    let has_moved = self
+                        .link(slot)
+                        .await
+                        .is_ok_and(|(present, _)| present != address);
                     if fault.applied() != Applied::No || !has_moved {
                         return Err(fault);
                     }
@@ -108,12 +114,17 @@ impl Cluster {
                     match owner {
                         Redirected::To(owner) => self.moved(slot, &owner),
                         // The redirection has no host, but the slot map has.
-                        Redirected::Unnamed(_) => self.apply_slots(self.slots_from(&address).await?),
+                        Redirected::Unnamed(_) => {
+                            self.apply_slots(self.slots_from(&address).await?)
+                        }
                     }
                     if command.effect() == Effect::Queues {
-                        // The waiter's subscription is on the former server, so the caller must subscribe and
-                        // enter again.
-                        return Err(NodeFault::refused("MOVED", "the lock has just moved to another server"));
+                        // The waiter's subscription is on the former server, so the caller must
+                        // subscribe and enter again.
+                        return Err(NodeFault::refused(
+                            "MOVED",
+                            "the lock has just moved to another server",
+                        ));
                     }
                     moves += 1;
                     continue;
@@ -121,17 +132,20 @@ impl Cluster {
                 Some(("ASK", _, importer)) => self.ask(&importer, &command).await?.unwrap_or(value),
                 _ => value,
             };
-            let Value::Error(error) = &value else { return Reply::read(value, self.account()) };
+            let Value::Error(error) = &value else {
+                return Reply::read(value, self.account());
+            };
             match error.code() {
-                // The slot is moving. Only some of the lock's keys have moved, or the importer disagrees with
-                // the owner for a moment. The next try begins at the owner again.
+                // The slot is moving. Only some of the lock's keys have moved, or the importer
+                // disagrees with the owner for a moment. The next try begins at the owner again.
                 "TRYAGAIN" | "MOVED" | "ASK" => {
                     sleep(pause).await;
                     pause = (pause * 2).min(LAST_PAUSE);
                 }
                 "CLUSTERDOWN" => {
                     self.refresh_after_fault(&address).await;
-                    let message = "the cluster is down, or no server keeps this lock's slot (CLUSTERDOWN)";
+                    let message =
+                        "the cluster is down, or no server keeps this lock's slot (CLUSTERDOWN)";
                     return Err(NodeFault::refused("CLUSTERDOWN", message));
                 }
                 "READONLY" | "MASTERDOWN" => {
@@ -147,9 +161,13 @@ impl Cluster {
         ))
     }
 
-    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or is
-    /// unknown.
-    async fn ask(&self, importer: &Redirected, command: &Command) -> Result<Option<Value>, NodeFault> {
+    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or
+    /// is unknown.
+    async fn ask(
+        &self,
+        importer: &Redirected,
+        command: &Command,
+    ) -> Result<Option<Value>, NodeFault> {
         for link in self.links_to(importer) {
             let value = link.exchange_with_asking(command.clone()).await?;
             if !has_moved(&value) {
@@ -159,9 +177,9 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the client
-    /// learns that this server keeps no slots any more. It may still apply the request. After a fault, the
-    /// client refreshes the slot map.
+    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the
+    /// client learns that this server keeps no slots any more. It may still apply the request.
+    /// After a fault, the client refreshes the slot map.
     pub(crate) async fn unless_replaced<T>(
         self: &Arc<Self>,
         slot: Option<u16>,
@@ -178,35 +196,47 @@ impl Cluster {
             }
             if !self.topology.lock().links.contains_key(address) {
                 let (host, port) = address;
-                let message =
-                    format!("{host}:{port} does not answer, and another server has taken its place");
+                let message = format!(
+                    "{host}:{port} does not answer, and another server has taken its place"
+                );
                 return Err(NodeFault::disconnected(message));
             }
-            let before = self.topology.lock().silent.insert(address.clone(), Instant::now());
+            let before = self
+                .topology
+                .lock()
+                .silent
+                .insert(address.clone(), Instant::now());
             if before.is_none_or(|at| at.elapsed() >= SEARCH_DURATION) {
                 tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
             }
         }
     }
 
-    /// Polls the other members for the slot map until the `silent` one keeps none, because a replica has
-    /// taken over. Ends if no request has waited for it for a while.
+    /// Polls the other members for the slot map until the `silent` one keeps none, because a
+    /// replica has taken over. Ends if no request has waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
-        while self.topology.lock().silent.get(&silent).is_some_and(|at| at.elapsed() < SEARCH_DURATION) {
+        while self
+            .topology
+            .lock()
+            .silent
+            .get(&silent)
+            .is_some_and(|at| at.elapsed() < SEARCH_DURATION)
+        {
             let mut others = self.topology.lock().known.clone();
             others.retain(|address| *address != silent);
             if others.is_empty() {
                 return;
             }
-            // Only one member per poll, because all clients of the unresponsive server are polling now.
+            // Only one member per poll, because all clients of the unresponsive server are polling
+            // now.
             let other = others.swap_remove(rand::rng().random_range(0..others.len()));
             if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.slots_from(&other)).await
                 && !map.has_primary(&silent)
             {
                 self.apply_slots(map);
                 if let Some((_, successor)) = self.known_link(slot) {
-                    // The first connection starts the new primary's epoch, and with it the wait until its
-                    // votes count.
+                    // The first connection starts the new primary's epoch, and with it the wait
+                    // until its votes count.
                     let _ = successor.connection().await;
                 }
                 return;
@@ -216,13 +246,19 @@ impl Cluster {
     }
 
     /// Returns the connection to the primary that keeps `slot`, or to any primary.
-    pub(crate) async fn link(&self, slot: Option<u16>) -> Result<(HostAndPort, Arc<Link>), NodeFault> {
+    pub(crate) async fn link(
+        &self,
+        slot: Option<u16>,
+    ) -> Result<(HostAndPort, Arc<Link>), NodeFault> {
         if let Some(found) = self.known_link(slot) {
             return Ok(found);
         }
         self.refresh_slots().await?;
         self.known_link(slot).ok_or_else(|| {
-            NodeFault::refused("CLUSTERDOWN", "no server of the cluster keeps the slot of this lock now")
+            NodeFault::refused(
+                "CLUSTERDOWN",
+                "no server of the cluster keeps the slot of this lock now",
+            )
         })
     }
 
@@ -249,8 +285,9 @@ impl Cluster {
     /// Returns the connections to all primaries with their addresses, in a stable order.
     pub(crate) async fn links(&self) -> Result<Vec<(String, Arc<Link>)>, NodeFault> {
         self.link(None).await?;
-        let named =
-            |((host, port), link): (&HostAndPort, &Arc<Link>)| (format!("{host}:{port}"), Arc::clone(link));
+        let named = |((host, port), link): (&HostAndPort, &Arc<Link>)| {
+            (format!("{host}:{port}"), Arc::clone(link))
+        };
         Ok(self.topology.lock().links.iter().map(named).collect())
     }
 
@@ -268,8 +305,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the connection to the server that a redirection names. If its name is unknown, returns those
-    /// to all primaries that it may be.
+    /// Returns the connection to the server that a redirection names. If its name is unknown,
+    /// returns those to all primaries that it may be.
     fn links_to(&self, named: &Redirected) -> Vec<Arc<Link>> {
         match named {
             Redirected::To(address) => vec![self.link_to(address)],
@@ -288,18 +325,40 @@ impl Cluster {
     }
 
     fn open(&self, address: &HostAndPort) -> Link {
-        Link::member(self.address_of(address), Arc::clone(&self.pushes), Arc::clone(&self.predecessors))
+        Link::member(
+            self.address_of(address),
+            Arc::clone(&self.pushes),
+            Arc::clone(&self.predecessors),
+        )
     }
 
     /// Returns how to reach a member.
     pub(crate) fn address_of(&self, address: &HostAndPort) -> Address {
-        let Members { login, account, failover, replicas, label, .. } = &self.members;
+        let Members {
+            login,
+            account,
+            failover,
+            replicas,
+            label,
+            ..
+        } = &self.members;
         // A host that no certificate can name fails when the client connects to it.
-        let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp { host: String::new(), port: 0 });
+        let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp {
+            host: String::new(),
+            port: 0,
+        });
         let label = format!("{label} ({}:{})", address.0, address.1);
-        let (login, account, failover, replicas) = (login.clone(), account.clone(), *failover, *replicas);
+        let (login, account, failover, replicas) =
+            (login.clone(), account.clone(), *failover, *replicas);
         let target = Target::Server(endpoint);
-        Address { target, login, account, label, failover, replicas }
+        Address {
+            target,
+            login,
+            account,
+            label,
+            failover,
+            replicas,
+        }
     }
 
     fn endpoint(&self, (host, port): &HostAndPort) -> Option<Endpoint> {
@@ -309,7 +368,11 @@ impl Cluster {
     /// Refreshes the slot map after a fault of the server at `suspect`, at most once per
     /// [`REFRESH_INTERVAL`].
     async fn refresh_after_fault(&self, suspect: &HostAndPort) {
-        let is_recent = self.topology.lock().refreshed_at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+        let is_recent = self
+            .topology
+            .lock()
+            .refreshed_at
+            .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
         if !is_recent && self.refresh_slots().await.is_ok() {
             tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
         }
@@ -318,9 +381,18 @@ impl Cluster {
     /// Fetches the slot map from one member.
     async fn slots_from(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
         let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
-        let answers =
-            query_all(&endpoint, (&self.members.login, &self.members.account), &slots(), |_| false).await;
-        let answer = answers.into_iter().next().map(|(_, answer)| answer).transpose()?;
+        let answers = query_all(
+            &endpoint,
+            (&self.members.login, &self.members.account),
+            &slots(),
+            |_| false,
+        )
+        .await;
+        let answer = answers
+            .into_iter()
+            .next()
+            .map(|(_, answer)| answer)
+            .transpose()?;
         let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
         map.ok_or_else(|| NodeFault::unreachable("the cluster has no slots yet"))
     }
@@ -331,26 +403,40 @@ impl Cluster {
         let _refreshing = self.refreshing.lock().await;
         {
             let topology = self.topology.lock();
-            let is_recent = topology.refreshed_at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+            let is_recent = topology
+                .refreshed_at
+                .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
             if topology.refreshed_at != before || (topology.failed.is_some() && is_recent) {
                 // Another caller has refreshed it meanwhile, or no member answered a moment ago.
                 return topology.failed.clone().map_or(Ok(()), Err);
             }
         }
-        let mut hosts: Vec<HostAndPort> =
-            self.members.seeds.iter().filter_map(Endpoint::host_and_port).collect();
+        let mut hosts: Vec<HostAndPort> = self
+            .members
+            .seeds
+            .iter()
+            .filter_map(Endpoint::host_and_port)
+            .collect();
         let known = self.topology.lock().known.clone();
         for address in known {
             if !hosts.contains(&address) {
                 hosts.push(address);
             }
         }
-        let endpoints: Vec<Endpoint> = hosts.iter().filter_map(|address| self.endpoint(address)).collect();
+        let endpoints: Vec<Endpoint> = hosts
+            .iter()
+            .filter_map(|address| self.endpoint(address))
+            .collect();
         let read = |answers: &Replies| {
-            answers.iter().find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
+            answers
+                .iter()
+                .find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
         };
         let login = (&self.members.login, &self.members.account);
-        let answers = query_all(&endpoints, login, &slots(), |answers| read(answers).is_some()).await;
+        let answers = query_all(&endpoints, login, &slots(), |answers| {
+            read(answers).is_some()
+        })
+        .await;
         match read(&answers) {
             Some(map) => {
                 self.apply_slots(map);
@@ -360,7 +446,8 @@ impl Cluster {
                 let fault = most_useful_fault(answers)
                     .unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
                 let mut topology = self.topology.lock();
-                (topology.refreshed_at, topology.failed) = (Some(Instant::now()), Some(fault.clone()));
+                (topology.refreshed_at, topology.failed) =
+                    (Some(Instant::now()), Some(fault.clone()));
                 Err(fault)
             }
         }
@@ -376,10 +463,22 @@ impl Cluster {
         let mut topology = self.topology.lock();
         let has_moved = !topology.owners.is_empty() && topology.owners != owners;
         topology.links.retain(|address, _| map.has_primary(address));
-        topology.silent.retain(|address, _| map.has_primary(address));
-        topology.identity = map.members.iter().map(|member| member.id.clone()).min().unwrap_or_default();
-        topology.known = map.members.into_iter().map(|member| member.address).collect();
-        (topology.owners, topology.refreshed_at, topology.failed) = (owners, Some(Instant::now()), None);
+        topology
+            .silent
+            .retain(|address, _| map.has_primary(address));
+        topology.identity = map
+            .members
+            .iter()
+            .map(|member| member.id.clone())
+            .min()
+            .unwrap_or_default();
+        topology.known = map
+            .members
+            .into_iter()
+            .map(|member| member.address)
+            .collect();
+        (topology.owners, topology.refreshed_at, topology.failed) =
+            (owners, Some(Instant::now()), None);
         drop(topology);
         if has_moved {
             // Makes the waiters subscribe and enter again, on the new servers.
@@ -390,7 +489,9 @@ impl Cluster {
 
 /// Reads a reply of the server at `from` as a redirection: its code, the slot, and where it leads.
 fn redirected<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
-    let Value::Error(error) = reply else { return None };
+    let Value::Error(error) = reply else {
+        return None;
+    };
     let (slot, target) = redirection(error.details(), &from.0)?;
     Some((error.code(), slot, target))
 }
@@ -399,8 +500,8 @@ fn slots() -> Command {
     Command::new("CLUSTER").arg("SLOTS")
 }
 
-/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it for their
-/// first argument.
+/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it
+/// for their first argument.
 fn key_of(command: &Command) -> Option<&[u8]> {
     let mut parts = command.parts();
     match parts.next()? {
@@ -429,6 +530,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a request may be unanswered before the client polls other members.
 const SILENCE: Duration = Duration::from_millis(200);
 
-/// How long that polling continues after the last unanswered request. Longer than the pause between two
-/// attempts to renew.
+/// How long that polling continues after the last unanswered request. Longer than the pause between
+/// two attempts to renew.
 const SEARCH_DURATION: Duration = Duration::from_secs(2);

@@ -1,5 +1,6 @@
-//! Discovery: sends one command to several sentinels or members of a cluster in parallel, to find a primary
-//! or the slot map. Each server gets a connection of its own, apart from those that carry locks.
+//! Discovery: sends one command to several sentinels or members of a cluster in parallel, to find a
+//! primary or the slot map. Each server gets a connection of its own, apart from those that carry
+//! locks.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -19,8 +20,8 @@ use crate::sync::Mutex;
 /// What each server answered, by its index.
 pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
 
-/// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the replies, or else
-/// after [`GRACE`]. If no server has replied by then, waits for the first.
+/// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the
+/// replies, or else after [`GRACE`]. If no server has replied by then, waits for the first.
 ///
 /// Cancel safe: the command changes nothing.
 pub(crate) async fn query_all(
@@ -29,7 +30,8 @@ pub(crate) async fn query_all(
     command: &Command,
     is_enough: impl Fn(&Replies) -> bool,
 ) -> Replies {
-    let connections: Vec<IdleConnection> = servers.iter().map(|_| IdleConnection::default()).collect();
+    let connections: Vec<IdleConnection> =
+        servers.iter().map(|_| IdleConnection::default()).collect();
     query_all_reusing(&connections, servers, (login, account), command, is_enough).await
 }
 
@@ -44,7 +46,10 @@ pub(crate) async fn query_all_reusing(
     type Request<'a> = Pin<Box<dyn Future<Output = Result<Value, NodeFault>> + Send + 'a>>;
     let mut pending: Vec<(usize, Request<'_>)> = Vec::with_capacity(servers.len());
     for (index, (connection, server)) in connections.iter().zip(servers).enumerate() {
-        pending.push((index, Box::pin(connection.request(server, login, account, command))));
+        pending.push((
+            index,
+            Box::pin(connection.request(server, login, account, command)),
+        ));
     }
     let mut answers = Replies::new();
     let mut grace = Box::pin(tokio::time::sleep(GRACE));
@@ -68,9 +73,13 @@ pub(crate) async fn query_all_reusing(
     answers
 }
 
-/// Returns the fault to report. One that a person can correct is worth more than a refused connection.
+/// Returns the fault to report. One that a person can correct is worth more than a refused
+/// connection.
 pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
-    answers.into_iter().filter_map(|(_, answer)| answer.err()).max_by_key(|fault| fault.remedy().is_some())
+    answers
+        .into_iter()
+        .filter_map(|(_, answer)| answer.err())
+        .max_by_key(|fault| fault.remedy().is_some())
 }
 
 /// A connection to one server that is kept open between queries.
@@ -88,16 +97,28 @@ impl IdleConnection {
         // Taken out, so that a cancelled query closes the connection: the server may never reply.
         let idle = self.0.lock().take();
         let answered = match idle {
-            Some(mut open) => open.request(command).await.ok().map(|answer| (open, answer)),
+            Some(mut open) => open
+                .request(command)
+                .await
+                .ok()
+                .map(|answer| (open, answer)),
             None => None,
         };
         let (open, answer) = match answered {
             // After an error, the login may have ended.
             None | Some((_, Value::Error(_))) => {
                 let commands = std::slice::from_ref(command);
-                let handshake =
-                    Handshake { endpoint, login, account, commands, fallback: None, on_connected: &|| () };
-                let Established { open, mut answers, .. } = handshake.perform().await?;
+                let handshake = Handshake {
+                    endpoint,
+                    login,
+                    account,
+                    commands,
+                    fallback: None,
+                    on_connected: &|| (),
+                };
+                let Established {
+                    open, mut answers, ..
+                } = handshake.perform().await?;
                 (open, answers.pop().unwrap_or(Value::Nil))
             }
             Some(answered) => answered,

@@ -1,12 +1,12 @@
-//! The epoch of a primary that may fail over: the period for which it has been the primary and has remembered
-//! every lease.
+//! The epoch of a primary that may fail over: the period for which it has been the primary and has
+//! remembered every lease.
 //!
 //! The *marker* key on the server names the primary, and holds the epoch's start (the *stamp* of
-//! protocol §10). It shares the fate of the leases: a promoted replica has its predecessor's marker, and
-//! FLUSHALL removes it. `marker.lua` reads it, and starts a new epoch if it is missing or names another
-//! primary. The client runs that script when it connects, and then about once a second while it sends
-//! requests. After each request that may grant or extend a lease, it reads the key in the same write; see
-//! `Link::exchange_with_epoch`.
+//! protocol §10). It shares the fate of the leases: a promoted replica has its predecessor's
+//! marker, and FLUSHALL removes it. `marker.lua` reads it, and starts a new epoch if it is missing
+//! or names another primary. The client runs that script when it connects, and then about once a
+//! second while it sends requests. After each request that may grant or extend a lease, it reads
+//! the key in the same write; see `Link::exchange_with_epoch`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,11 +55,14 @@ struct EpochStart {
 
 impl EpochStart {
     fn epoch(&self, cut_off: Duration) -> Epoch {
-        Epoch { age: self.at.elapsed(), cut_off }
+        Epoch {
+            age: self.at.elapsed(),
+            cut_off,
+        }
     }
 
-    /// The epoch's start as the marker has it. The marker's other fields change if the server's counters are
-    /// reset.
+    /// The epoch's start as the marker has it. The marker's other fields change if the server's
+    /// counters are reset.
     fn time(&self) -> Option<&[u8]> {
         self.text.rsplit(|byte| *byte == b' ').next()
     }
@@ -78,12 +81,14 @@ pub(crate) struct EpochSource {
 }
 
 impl PrimaryEpoch {
-    /// Locates the marker key on a new connection, and runs the marker script. `send` sends a command.
+    /// Locates the marker key on a new connection, and runs the marker script. `send` sends a
+    /// command.
     ///
     /// # Errors
     ///
-    /// If the connection breaks, or if the failover guard cannot work on this server. Other refusals are no
-    /// error: locks can still be inspected, but none is granted before the script succeeds.
+    /// If the connection breaks, or if the failover guard cannot work on this server. Other
+    /// refusals are no error: locks can still be inspected, but none is granted before the script
+    /// succeeds.
     pub(crate) async fn open<F: Future<Output = Result<Value, Broken>>>(
         send: impl Fn(Command) -> F,
         source: EpochSource,
@@ -105,12 +110,15 @@ impl PrimaryEpoch {
         }
         match Shards::shown_by(&replies) {
             // SAFETY RULE (protocol §10): the marker shows nothing of another shard.
-            Shards::Several => {
-                Err(unguarded("this is a proxy with several shards, of which the guard sees only one", None))
-            }
+            Shards::Several => Err(unguarded(
+                "this is a proxy with several shards, of which the guard sees only one",
+                None,
+            )),
             Shards::Unsettled => Err(shards::first_failure(replies)
                 .and_then(|reply| Reply::read(reply, account).err())
-                .unwrap_or_else(|| NodeFault::unreachable("another server has just taken over its address"))),
+                .unwrap_or_else(|| {
+                    NodeFault::unreachable("another server has just taken over its address")
+                })),
             Shards::One => Ok(epoch),
         }
     }
@@ -120,21 +128,33 @@ impl PrimaryEpoch {
         source: EpochSource,
         account: &Account,
     ) -> Result<Self, NodeFault> {
-        let EpochSource { endpoint, predecessors, sentinels, mut is_cluster, cut_off, .. } = source;
+        let EpochSource {
+            endpoint,
+            predecessors,
+            sentinels,
+            mut is_cluster,
+            cut_off,
+            ..
+        } = source;
         let sentinels = sentinels.map(Arc::new);
-        let mut epoch =
-            Self { sentinels, ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors) };
+        let mut epoch = Self {
+            sentinels,
+            ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors)
+        };
         let mut slot_fault = None;
         loop {
             if is_cluster {
-                let (id, map) =
-                    (send(Command::new("CLUSTER").arg("MYID")), send(Command::new("CLUSTER").arg("SLOTS")));
+                let (id, map) = (
+                    send(Command::new("CLUSTER").arg("MYID")),
+                    send(Command::new("CLUSTER").arg("SLOTS")),
+                );
                 // A member that does not say which slots it keeps may keep all of them.
                 let slot = epoch
                     .home_slot(&id.await?, &map.await?, account)
                     .map_err(|fault| slot_fault = Some(fault));
                 epoch.key = marker_in_slot(slot.unwrap_or_default());
-                // While the slot moves, a cluster refuses a script if one of its keys does not exist.
+                // While the slot moves, a cluster refuses a script if one of its keys does not
+                // exist.
                 epoch.has_counters = false;
             }
             epoch.cut_off = match cut_off {
@@ -142,8 +162,8 @@ impl PrimaryEpoch {
                 None => configured_cut_off(&send, is_cluster).await?,
             };
             if epoch.sentinels.is_some() {
-                // Under Sentinel, clients may stay with a former primary for a while, even if it is not cut
-                // off.
+                // Under Sentinel, clients may stay with a former primary for a while, even if it is
+                // not cut off.
                 epoch.cut_off = epoch.cut_off.max(LEFT_WITHIN);
             }
             let sent = SystemClock.now();
@@ -152,17 +172,24 @@ impl PrimaryEpoch {
                 return Err(fault);
             }
             match &reply {
-                Value::Error(error) if error.code() == UNGUARDED => return Err(unguarded_by(error, account)),
-                // A redirection: the server is in a cluster, although neither HELLO nor INFO has said so.
+                Value::Error(error) if error.code() == UNGUARDED => {
+                    return Err(unguarded_by(error, account));
+                }
+                // A redirection: the server is in a cluster, although neither HELLO nor INFO has
+                // said so.
                 _ if has_moved(&reply) && !is_cluster => is_cluster = true,
                 Value::Error(error) if !has_moved(&reply) => {
                     let fault = refused(error.code(), error.details(), account);
                     match fault.remedy() {
-                        // The user may have only the marker's key, or the server may keep the other one in
-                        // another shard.
+                        // The user may have only the marker's key, or the server may keep the other
+                        // one in another shard.
                         Some(_) if epoch.has_counters => epoch.has_counters = false,
                         Some(_) => {
-                            return Err(if is_denied(&fault) { epoch.denied(account) } else { fault });
+                            return Err(if is_denied(&fault) {
+                                epoch.denied(account)
+                            } else {
+                                fault
+                            });
                         }
                         None => return Ok(epoch),
                     }
@@ -192,27 +219,31 @@ impl PrimaryEpoch {
         }
     }
 
-    /// Returns the slot for the marker of a cluster's member, from its answers to `CLUSTER MYID` and
-    /// `CLUSTER SLOTS`.
+    /// Returns the slot for the marker of a cluster's member, from its answers to `CLUSTER MYID`
+    /// and `CLUSTER SLOTS`.
     fn home_slot(&self, id: &Value, map: &Value, account: &Account) -> Result<u16, NodeFault> {
         if let Value::Error(error) = map {
             let fault = refused(error.code(), error.details(), account);
             return Err(match error.code() {
                 "BUSY" | "LOADING" => fault,
-                _ => unguarded(&format!("it refuses CLUSTER SLOTS: {fault}"), fault.remedy())
-                    .with_acl_command(fault.has_acl_command()),
+                _ => unguarded(
+                    &format!("it refuses CLUSTER SLOTS: {fault}"),
+                    fault.remedy(),
+                )
+                .with_acl_command(fault.has_acl_command()),
             });
         }
         let address = self.endpoint.host_and_port().unwrap_or_default();
         // A server without slots grants nothing, so it needs no marker.
-        let Some(map) = SlotMap::read(map, &address.0) else { return Ok(0) };
+        let Some(map) = SlotMap::read(map, &address.0) else {
+            return Ok(0);
+        };
         let own = match id {
             Value::Text(id) if map.has_ids() => String::from_utf8_lossy(id).into_owned(),
             _ => match map.members.iter().find(|member| member.address == address) {
                 Some(member) => member.id.clone(),
                 None => {
-                    let reason =
-                        "neither CLUSTER MYID nor its address shows which member of the cluster it is";
+                    let reason = "neither CLUSTER MYID nor its address shows which member of the cluster it is";
                     return Err(unguarded(reason, None));
                 }
             },
@@ -240,14 +271,19 @@ impl PrimaryEpoch {
         let message = format!(
             "user {user} may not use the key {key}, which shows failovers (NOPERM); add: ACL SETUSER {user} ~{all}"
         );
-        NodeFault::refused("NOPERM", message).with_remedy(Remedy::Access).with_acl_command(true)
+        NodeFault::refused("NOPERM", message)
+            .with_remedy(Remedy::Access)
+            .with_acl_command(true)
     }
 
     /// The call of `marker.lua`, which reads the marker and starts a new epoch if necessary.
     pub(crate) fn refresh_command(&self) -> Command {
         let script = Command::new("EVAL").arg(include_str!("../scripts/marker.lua"));
         let script = match self.has_counters {
-            true => script.number(2).arg(&self.key).arg(format!("{}:counters", self.key)),
+            true => script
+                .number(2)
+                .arg(&self.key)
+                .arg(format!("{}:counters", self.key)),
             false => script.number(1).arg(&self.key),
         };
         // In whole seconds, so a replica may have been silent for one more.
@@ -259,20 +295,22 @@ impl PrimaryEpoch {
         Command::new("GET").arg(&self.key)
     }
 
-    /// Records the reply to [`refresh_command`](Self::refresh_command), which was sent at the instant `sent`.
+    /// Records the reply to [`refresh_command`](Self::refresh_command), which was sent at the
+    /// instant `sent`.
     ///
-    /// The machine may have been suspended since the server replied, so the reply counts as being as old as
-    /// the request.
+    /// The machine may have been suspended since the server replied, so the reply counts as being
+    /// as old as the request.
     pub(crate) fn record_refresh(&self, reply: &Value, sent: protocol::Instant) {
         let (now, mut known) = (Instant::now(), self.known.lock());
         *known = match (epoch_start(reply, now, sent), known.take()) {
-            // The age comes from the server's clock. If that clock jumps forward, the same epoch must not
-            // become older.
-            (Some(new), Some(old)) if old.time() == new.time() => {
-                Some(EpochStart { at: new.at.max(old.at), ..new })
-            }
-            // Replies may be handled in another order than they came. A marker is only ever replaced by a
-            // later one.
+            // The age comes from the server's clock. If that clock jumps forward, the same epoch
+            // must not become older.
+            (Some(new), Some(old)) if old.time() == new.time() => Some(EpochStart {
+                at: new.at.max(old.at),
+                ..new
+            }),
+            // Replies may be handled in another order than they came. A marker is only ever
+            // replaced by a later one.
             (Some(new), Some(old)) if old.at > new.at => Some(old),
             (new, _) => new,
         };
@@ -280,22 +318,24 @@ impl PrimaryEpoch {
 
     /// True if the script must run before the next request.
     ///
-    /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once that
-    /// another has taken its place. The marker does not show it either, but the script does. No failover is
-    /// over within [`CHECKED_EVERY`].
+    /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once
+    /// that another has taken its place. The marker does not show it either, but the script does.
+    /// No failover is over within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
         self.known.lock().as_ref().is_none_or(|epoch_start| {
             SystemClock.now().saturating_since(epoch_start.checked) >= CHECKED_EVERY
         })
     }
 
-    /// True if the reply to [`read_command`](Self::read_command) is the known marker. Otherwise the script
-    /// must run again.
+    /// True if the reply to [`read_command`](Self::read_command) is the known marker. Otherwise the
+    /// script must run again.
     pub(crate) fn is_confirmed_by<E>(&self, reply: &Result<Value, E>) -> bool {
         match reply {
-            Ok(Value::Text(text)) => {
-                self.known.lock().as_ref().is_some_and(|epoch_start| epoch_start.text == *text)
-            }
+            Ok(Value::Text(text)) => self
+                .known
+                .lock()
+                .as_ref()
+                .is_some_and(|epoch_start| epoch_start.text == *text),
             _ => false,
         }
     }
@@ -307,44 +347,65 @@ impl PrimaryEpoch {
 
     /// Returns the epoch with its present age. One whose age is unknown counts as new.
     pub(crate) fn present(&self) -> Epoch {
-        self.known_epoch().unwrap_or(Epoch { age: Duration::ZERO, cut_off: self.cut_off })
+        self.known_epoch().unwrap_or(Epoch {
+            age: Duration::ZERO,
+            cut_off: self.cut_off,
+        })
     }
 
     /// As [`present`](Self::present). `None` if the server has not shown the age.
     pub(crate) fn known_epoch(&self) -> Option<Epoch> {
-        self.known.lock().as_ref().map(|start| start.epoch(self.cut_off))
+        self.known
+            .lock()
+            .as_ref()
+            .map(|start| start.epoch(self.cut_off))
     }
 
     /// Records a sight of this primary: it has replied to a request that was sent at `sent`.
     ///
-    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no rival. Under
-    /// sentinels, only their replies show that it has not been replaced.
+    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no
+    /// rival. Under sentinels, only their replies show that it has not been replaced.
     pub(crate) fn record_sight(&self, sent: protocol::Instant) {
-        let seen = self.sentinels.as_ref().map_or(sent, |sentinels| sentinels.last_sight());
+        let seen = self
+            .sentinels
+            .as_ref()
+            .map_or(sent, |sentinels| sentinels.last_sight());
         let known = self.known.lock();
-        if let Some(epoch_start) = known.as_ref().filter(|it| it.epoch(self.cut_off).contested().is_none()) {
-            self.predecessors.record_sight(&self.key, &epoch_start.text, &self.endpoint, self.cut_off, seen);
+        if let Some(epoch_start) = known
+            .as_ref()
+            .filter(|it| it.epoch(self.cut_off).contested().is_none())
+        {
+            self.predecessors.record_sight(
+                &self.key,
+                &epoch_start.text,
+                &self.endpoint,
+                self.cut_off,
+                seen,
+            );
         }
     }
 
-    /// Records that a server is a replica, if `refusal` comes from `marker.lua`, which names the run id.
+    /// Records that a server is a replica, if `refusal` comes from `marker.lua`, which names the
+    /// run id.
     ///
     /// SAFETY RULE (protocol §10): only the script says which server refuses. A proxy may lead this
     /// connection to a replica while the primary still grants.
     pub(crate) fn record_replica(&self, refusal: &ErrorReply) {
         if let Some((_, rest)) = refusal.details().split_once("with the run id ") {
-            self.predecessors.record_replica(rest.split(' ').next().unwrap_or_default());
+            self.predecessors
+                .record_replica(rest.split(' ').next().unwrap_or_default());
         }
     }
 
-    /// Returns the last uncontested primary that the client has seen for this node or shard. That may be this
-    /// server.
+    /// Returns the last uncontested primary that the client has seen for this node or shard. That
+    /// may be this server.
     pub(crate) fn predecessor(&self) -> Option<Arc<Predecessor>> {
         self.predecessors.of(&self.key)
     }
 }
 
-/// Returns for how long a cut-off primary may go on granting, by the server's settings or their defaults.
+/// Returns for how long a cut-off primary may go on granting, by the server's settings or their
+/// defaults.
 async fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
     send: impl Fn(Command) -> F,
     is_cluster: bool,
@@ -352,7 +413,12 @@ async fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
     let (setting, unit, usual, margin) = match is_cluster {
         // The server checks its replicas once a second, and counts whole seconds.
         false => ("min-replicas-max-lag", SECOND, 10, 2 * SECOND),
-        true => ("cluster-node-timeout", Duration::from_millis(1), 15_000, SECOND),
+        true => (
+            "cluster-node-timeout",
+            Duration::from_millis(1),
+            15_000,
+            SECOND,
+        ),
     };
     let shown = send(Command::new("CONFIG").arg("GET").arg(setting)).await?;
     Ok(unit * number_in(&shown).unwrap_or(usual) + margin)
@@ -361,12 +427,20 @@ async fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
 /// Returns the fault for the `UNGUARDED` error of `marker.lua`. Its details are `REASON` or
 /// `REASON COMMAND: SERVER'S ERROR`.
 fn unguarded_by(error: &ErrorReply, account: &Account) -> NodeFault {
-    let (reason, said) = error.details().split_once(": ").unwrap_or((error.details(), ""));
+    let (reason, said) = error
+        .details()
+        .split_once(": ")
+        .unwrap_or((error.details(), ""));
     let reason = clean(&account.redact(reason), 80);
-    match reason.rsplit(' ').next().filter(|_| is_denial("", said) || said.contains("NOPERM")) {
+    match reason
+        .rsplit(' ')
+        .next()
+        .filter(|_| is_denial("", said) || said.contains("NOPERM"))
+    {
         Some(command) => {
             let (user, command) = (account.acl_user(), command.to_ascii_lowercase());
-            let reason = format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
+            let reason =
+                format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
             unguarded(&reason, Some(Remedy::Access)).with_acl_command(true)
         }
         None => unguarded(&reason, None),
@@ -384,19 +458,31 @@ fn unguarded(reason: &str, remedy: Option<Remedy>) -> NodeFault {
 
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.
 fn number_in(reply: &Value) -> Option<u32> {
-    let Value::Array(parts) = reply else { return None };
-    let Value::Text(text) = parts.get(1)? else { return None };
+    let Value::Array(parts) = reply else {
+        return None;
+    };
+    let Value::Text(text) = parts.get(1)? else {
+        return None;
+    };
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Reads `{the marker's text, its age in microseconds}`, which arrived at `now`.
 fn epoch_start(reply: &Value, now: Instant, sent: protocol::Instant) -> Option<EpochStart> {
-    let Value::Array(parts) = reply else { return None };
-    let [Value::Text(text), Value::Int(micros)] = parts.as_slice() else { return None };
+    let Value::Array(parts) = reply else {
+        return None;
+    };
+    let [Value::Text(text), Value::Int(micros)] = parts.as_slice() else {
+        return None;
+    };
     // The reply took some time, so the marker is at least this old.
     let age = Duration::from_micros(u64::try_from(*micros).ok()?);
     let at = now.checked_sub(age).unwrap_or_else(|| earliest(now));
-    Some(EpochStart { text: text.clone(), at, checked: sent })
+    Some(EpochStart {
+        text: text.clone(),
+        at,
+        checked: sent,
+    })
 }
 
 /// After this long, the script must run again before a grant or an extension.
@@ -413,24 +499,39 @@ mod tests {
 
     #[test]
     fn only_the_script_s_refusal_shows_which_server_is_a_replica() {
-        let (predecessors, endpoint) = (Arc::<Predecessors>::default(), Endpoint::Unix("/nowhere".into()));
+        let (predecessors, endpoint) = (
+            Arc::<Predecessors>::default(),
+            Endpoint::Unix("/nowhere".into()),
+        );
         let epoch = PrimaryEpoch::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors);
-        epoch.record_refresh(&reply("aa:bb:0 1", Duration::from_secs(60)), SystemClock.now());
+        epoch.record_refresh(
+            &reply("aa:bb:0 1", Duration::from_secs(60)),
+            SystemClock.now(),
+        );
         epoch.record_sight(SystemClock.now());
         let is_demoted_after = |refusal: &str| {
             epoch.record_replica(&ErrorReply::new(refusal));
             epoch.predecessor().unwrap().observed().demoted.is_some()
         };
-        assert!(!is_demoted_after("READONLY You can't write against a read only replica."));
-        assert!(!is_demoted_after("READONLY this server is a replica, with the run id cc"));
-        assert!(is_demoted_after("READONLY this server is a replica, with the run id aa"));
+        assert!(!is_demoted_after(
+            "READONLY You can't write against a read only replica."
+        ));
+        assert!(!is_demoted_after(
+            "READONLY this server is a replica, with the run id cc"
+        ));
+        assert!(is_demoted_after(
+            "READONLY this server is a replica, with the run id aa"
+        ));
     }
 
     fn epoch(cut_off: Duration) -> PrimaryEpoch {
         PrimaryEpoch::new(
             MARKER.into(),
             cut_off,
-            Endpoint::Tcp { host: String::new(), port: 0 },
+            Endpoint::Tcp {
+                host: String::new(),
+                port: 0,
+            },
             Arc::default(),
         )
     }
@@ -447,25 +548,41 @@ mod tests {
     #[test]
     fn only_the_known_marker_counts_and_a_former_primary_s_time_does_not() {
         let epoch = epoch(Duration::from_secs(5));
-        assert_eq!((epoch.uptime(), epoch.is_confirmed_by(&get("a 1"))), (Uptime::Unknown, false));
+        assert_eq!(
+            (epoch.uptime(), epoch.is_confirmed_by(&get("a 1"))),
+            (Uptime::Unknown, false)
+        );
         assert!(epoch.present().contested().is_some());
 
         epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
         assert!(
-            epoch.is_confirmed_by(&get("a 1")) && !epoch.is_confirmed_by(&get("b 2")) && !epoch.is_stale()
+            epoch.is_confirmed_by(&get("a 1"))
+                && !epoch.is_confirmed_by(&get("b 2"))
+                && !epoch.is_stale()
         );
-        assert!(!epoch.is_confirmed_by(&Ok::<_, NodeFault>(Value::Nil)), "the server has lost it");
-        assert!(matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime >= Duration::from_secs(55)));
+        assert!(
+            !epoch.is_confirmed_by(&Ok::<_, NodeFault>(Value::Nil)),
+            "the server has lost it"
+        );
+        assert!(
+            matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime >= Duration::from_secs(55))
+        );
         assert_eq!(epoch.present().contested(), None);
 
         epoch.record_refresh(&reply("b 2", Duration::from_secs(1)), SystemClock.now());
-        assert!(matches!(epoch.uptime(), Uptime::Contested(left) if left <= Duration::from_secs(4)));
+        assert!(
+            matches!(epoch.uptime(), Uptime::Contested(left) if left <= Duration::from_secs(4))
+        );
         assert!(epoch.present().contested().unwrap() <= Duration::from_secs(4));
     }
 
     #[tokio::test]
     async fn a_former_primary_may_go_on_for_two_seconds_more_than_its_replicas_may_be_silent() {
-        let shown = Value::Array(["min-replicas-max-lag", "1"].map(|text| Value::Text(text.into())).into());
+        let shown = Value::Array(
+            ["min-replicas-max-lag", "1"]
+                .map(|text| Value::Text(text.into()))
+                .into(),
+        );
         let cut_off = configured_cut_off(|_| std::future::ready(Ok(shown.clone())), false).await;
         assert_eq!(cut_off.unwrap(), Duration::from_secs(3));
     }
@@ -485,7 +602,9 @@ mod tests {
         let epoch = epoch(Duration::ZERO);
         epoch.record_refresh(&reply("b 2", Duration::ZERO), SystemClock.now());
         epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
-        assert!(matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime < Duration::from_secs(1)));
+        assert!(
+            matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime < Duration::from_secs(1))
+        );
         epoch.record_refresh(&Value::Nil, SystemClock.now());
         assert_eq!((epoch.uptime(), epoch.is_stale()), (Uptime::Unknown, true));
     }

@@ -1,5 +1,5 @@
-//! What a server's INFO shows that puts locks at risk. A connection's health warnings and `doctor` both come
-//! from here, so they agree on what is grave.
+//! What a server's INFO shows that puts locks at risk. A connection's health warnings and `doctor`
+//! both come from here, so they agree on what is grave.
 
 use std::borrow::Cow;
 
@@ -24,30 +24,52 @@ pub(crate) fn replica(info: &str) -> Option<Flaw> {
     if field(info, "role") != Some("slave") {
         return None;
     }
-    let primary = clean(field(info, "master_host").unwrap_or("another server"), SHOWN);
-    let port = field(info, "master_port").map(|port| format!(":{}", clean(port, SHOWN))).unwrap_or_default();
-    let effect = if is_read_only(info) { "and grants no locks" } else { "which does not see its locks" };
+    let primary = clean(
+        field(info, "master_host").unwrap_or("another server"),
+        SHOWN,
+    );
+    let port = field(info, "master_port")
+        .map(|port| format!(":{}", clean(port, SHOWN)))
+        .unwrap_or_default();
+    let effect = if is_read_only(info) {
+        "and grants no locks"
+    } else {
+        "which does not see its locks"
+    };
     let message = format!("it is a replica of {primary}{port}, {effect}").into();
-    Some(Flaw { kind: "replica", message, fix: "name an independent server instead" })
+    Some(Flaw {
+        kind: "replica",
+        message,
+        fix: "name an independent server instead",
+    })
 }
 
 /// Finds what may let a server that grants locks lose one, or grant one twice.
 pub(crate) fn risks(info: &str) -> impl Iterator<Item = Flaw> {
     let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
     let garnet = field(info, "garnet_version").map(|_| GARNET);
-    [eviction(info), active_replica, garnet].into_iter().flatten()
+    [eviction(info), active_replica, garnet]
+        .into_iter()
+        .flatten()
 }
 
 fn eviction(info: &str) -> Option<Flaw> {
     // A provider that hides the limit has one.
     let is_limited = field(info, "maxmemory") != Some("0");
-    let policy = field(info, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
+    let policy =
+        field(info, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
     let policy = clean(policy, SHOWN);
-    let message = format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
-    Some(Flaw { kind: "evicts_keys", message: message.into(), fix: "set noeviction" })
+    let message =
+        format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
+    Some(Flaw {
+        kind: "evicts_keys",
+        message: message.into(),
+        fix: "set noeviction",
+    })
 }
 
-/// Finds a primary that takes writes although its replicas are out of reach. That is grave under Sentinel.
+/// Finds a primary that takes writes although its replicas are out of reach. That is grave under
+/// Sentinel.
 pub(crate) fn cut_off(info: &str) -> Option<Flaw> {
     let has_replicas = field(info, "connected_slaves").is_some_and(|number| number != "0");
     // The server shows this field if min-replicas-to-write is set.
@@ -71,6 +93,8 @@ const ACTIVE_REPLICA: Flaw = Flaw {
 /// INFO does not show whether the option is set.
 const GARNET: Flaw = Flaw {
     kind: "scripts_not_atomic",
-    message: Cow::Borrowed("Garnet's scripts are not atomic by default, so two clients may hold a lock"),
+    message: Cow::Borrowed(
+        "Garnet's scripts are not atomic by default, so two clients may hold a lock",
+    ),
     fix: "make sure that it runs with --lua-transaction-mode",
 };

@@ -1,7 +1,7 @@
 //! Parses `INFO`: the server's identity, its uptime and its version.
 //!
-//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts and
-//! promotions, after which the server may have forgotten leases.
+//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts
+//! and promotions, after which the server may have forgotten leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,11 +29,11 @@ pub(crate) struct ServerInfo {
     pub(crate) delete_if: Option<DeleteIf>,
     /// True if its version runs scripts without checking `min-replicas-to-write`.
     pub(crate) has_lax_scripts: bool,
-    /// True if the server was a replica before, or if it is a primary that restarted with its data. INFO does
-    /// not tell the two apart. A replica may lack leases that its former primary granted.
+    /// True if the server was a replica before, or if it is a primary that restarted with its data.
+    /// INFO does not tell the two apart. A replica may lack leases that its former primary granted.
     has_former_history: bool,
-    /// The latest possible start of the server. The runtime's clock stops during suspend, which only makes
-    /// the server look younger.
+    /// The latest possible start of the server. The runtime's clock stops during suspend, which
+    /// only makes the server look younger.
     started: Option<Instant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
     took_over: Option<Instant>,
@@ -49,8 +49,8 @@ impl ServerInfo {
         ["server", "replication", "memory"].map(|section| Command::new("INFO").arg(section))
     }
 
-    /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None` if the
-    /// server has refused them all.
+    /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None`
+    /// if the server has refused them all.
     pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
         let [server, replication, _memory] = answers;
         if answers.iter().all(String::is_empty) {
@@ -73,8 +73,8 @@ impl ServerInfo {
             has_lax_scripts: version(server, "redis_version")
                 .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
-            // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its start and
-            // the time in whole seconds, so its uptime may be up to one second too long.
+            // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
+            // start and the time in whole seconds, so its uptime may be up to one second too long.
             started: uptime_in(server).map(|uptime| {
                 now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
                     .unwrap_or_else(|| earliest(now))
@@ -94,25 +94,32 @@ impl ServerInfo {
 
     /// Adds the reply to [`command_stats`](Self::command_stats), which is empty if it was refused.
     pub(crate) fn with_command_stats(self, stats: &str) -> Self {
-        Self { command_counts: CommandCounts::parse(stats), ..self }
+        Self {
+            command_counts: CommandCounts::parse(stats),
+            ..self
+        }
     }
 
-    /// Merges this INFO with the `earlier` one of the same node, whose server was last alive at `alive`.
+    /// Merges this INFO with the `earlier` one of the same node, whose server was last alive at
+    /// `alive`.
     ///
-    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not remember the
-    /// leases that were granted before.
+    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
+    /// remember the leases that were granted before.
     fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
         let is_same_run = match (self.run_id.is_empty(), self.started, earlier.started) {
             // Without a run id, only the time of its start tells one run from another.
-            (true, Some(a), Some(b)) => earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START,
+            (true, Some(a), Some(b)) => {
+                earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START
+            }
             _ => self.run_id == earlier.run_id,
         };
         self.run_number = earlier.run_number + u64::from(!is_same_run || is_promoted);
         if !is_same_run {
-            // A server that restarted here began after it was last alive. One that claims to be older is
-            // another server, or its clock was set ahead and its uptime is wrong.
-            let is_restarted = self.started >= Some(alive) && !is_promoted && !self.has_former_history;
+            // A server that restarted here began after it was last alive. One that claims to be
+            // older is another server, or its clock was set ahead and its uptime is wrong.
+            let is_restarted =
+                self.started >= Some(alive) && !is_promoted && !self.has_former_history;
             self.took_over = (!is_restarted).then_some(now);
         } else if is_promoted || self.may_have_failed_over_since(earlier) {
             self.took_over = Some(now);
@@ -152,18 +159,30 @@ impl ServerInfo {
         }
     }
 
-    /// Returns for how long the server has certainly remembered every lease that this node has granted.
+    /// Returns for how long the server has certainly remembered every lease that this node has
+    /// granted.
     pub(crate) fn uptime(&self, now: Instant) -> Uptime {
-        let Some(started) = self.started else { return Uptime::Unknown };
+        let Some(started) = self.started else {
+            return Uptime::Unknown;
+        };
         // A replica grants nothing, so a grant means that it was promoted a moment ago.
-        let since = if self.is_replica { now } else { self.took_over.unwrap_or(started).max(started) };
+        let since = if self.is_replica {
+            now
+        } else {
+            self.took_over.unwrap_or(started).max(started)
+        };
         Uptime::AtLeast(now.saturating_duration_since(since))
     }
 
     /// `None` if the server does not tell its uptime.
     pub(crate) fn run(&self, now: Instant) -> Option<ServerRun> {
-        let Uptime::AtLeast(uptime) = self.uptime(now) else { return None };
-        Some(ServerRun { number: self.run_number, uptime })
+        let Uptime::AtLeast(uptime) = self.uptime(now) else {
+            return None;
+        };
+        Some(ServerRun {
+            number: self.run_number,
+            uptime,
+        })
     }
 
     /// True if the server shows all that a Redis or Valkey shows of its identity.
@@ -179,10 +198,11 @@ impl ServerInfo {
         self.is_replica
     }
 
-    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off by
-    /// itself, and a provider's settings are not the user's to change.
+    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off
+    /// by itself, and a provider's settings are not the user's to change.
     pub(crate) fn warn_under_sentinel(&mut self) {
-        self.health_warnings.extend(self.grants_when_cut_off.then(|| flaws::CUT_OFF.in_words()));
+        self.health_warnings
+            .extend(self.grants_when_cut_off.then(|| flaws::CUT_OFF.in_words()));
     }
 
     /// Adds the warning that the client has not checked the server's certificate.
@@ -215,12 +235,15 @@ impl CommandCounts {
         Some(Self {
             role_changes: [calls("replicaof")?, calls("slaveof")?, calls("failover")?],
             info_calls: calls("info").filter(|calls| *calls > 0)?,
-            last_reset: line("config|resetstat").or_else(|| line("config")).map(str::to_owned),
+            last_reset: line("config|resetstat")
+                .or_else(|| line("config"))
+                .map(str::to_owned),
         })
     }
 
     fn shows_no_role_change_since(&self, earlier: &Self) -> bool {
-        let was_reset = self.last_reset != earlier.last_reset || self.info_calls <= earlier.info_calls;
+        let was_reset =
+            self.last_reset != earlier.last_reset || self.info_calls <= earlier.info_calls;
         !was_reset && self.role_changes == earlier.role_changes
     }
 }
@@ -277,7 +300,11 @@ impl ServerHistory {
 
     /// Records a further INFO on the same connection. The connection's health warnings are kept.
     pub(crate) fn record_again(&self, mut server_info: ServerInfo) -> Arc<ServerInfo> {
-        self.last().inspect(|last| server_info.health_warnings.clone_from(&last.health_warnings));
+        self.last().inspect(|last| {
+            server_info
+                .health_warnings
+                .clone_from(&last.health_warnings)
+        });
         self.record(Some(server_info)).unwrap_or_default()
     }
 
@@ -294,9 +321,12 @@ impl ServerHistory {
     }
 }
 
-/// Returns the reason if the server that sent this answer to `INFO server` cannot keep locks at all.
+/// Returns the reason if the server that sent this answer to `INFO server` cannot keep locks at
+/// all.
 pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
-    let mode = ["redis_mode", "server_mode"].iter().find_map(|mode| field(server, mode));
+    let mode = ["redis_mode", "server_mode"]
+        .iter()
+        .find_map(|mode| field(server, mode));
     (mode == Some("sentinel")).then(|| {
         NodeFault::unreachable(
             "this is a Sentinel, which keeps no locks; write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters",
@@ -307,21 +337,25 @@ pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
 
 /// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.
 ///
-/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted server would
-/// seem old enough to vote.
+/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted
+/// server would seem old enough to vote.
 pub(crate) fn uptime_in(server: &str) -> Option<Duration> {
     const THIRTY_YEARS: u64 = 30 * 365 * 24 * 3_600;
     let seconds = field(server, "uptime_in_seconds")?.parse().ok()?;
     (seconds < THIRTY_YEARS).then(|| Duration::from_secs(seconds))
 }
 
-/// Two readings of one server's start differ by less: it counts in whole seconds, and its reply takes time.
+/// Two readings of one server's start differ by less: it counts in whole seconds, and its reply
+/// takes time.
 const SAME_START: Duration = Duration::from_secs(3);
 
-/// Returns the earliest instant that this machine can represent, for a server that has been up for longer.
+/// Returns the earliest instant that this machine can represent, for a server that has been up for
+/// longer.
 pub(crate) fn earliest(now: Instant) -> Instant {
     let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
-    reachable.fold(now, |instant, step| instant.checked_sub(step).unwrap_or(instant))
+    reachable.fold(now, |instant, step| {
+        instant.checked_sub(step).unwrap_or(instant)
+    })
 }
 
 /// Returns the value of the field `name` in an answer to INFO.
@@ -335,8 +369,14 @@ pub(crate) const SHOWN: usize = 100;
 
 /// Returns the version in the field `name` of an answer to INFO.
 pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
-    let mut numbers = field(info, name)?.split('.').map(|number| number.parse().ok());
-    Some([numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)])
+    let mut numbers = field(info, name)?
+        .split('.')
+        .map(|number| number.parse().ok());
+    Some([
+        numbers.next()??,
+        numbers.next()??,
+        numbers.next().flatten().unwrap_or(0),
+    ])
 }
 
 /// True if a replica refuses writes, by its answer to INFO.
@@ -345,7 +385,11 @@ pub(crate) fn is_read_only(replication: &str) -> bool {
 }
 
 fn health_warnings(info: &str) -> Vec<String> {
-    flaws::replica(info).into_iter().chain(flaws::risks(info)).map(|flaw| flaw.in_words()).collect()
+    flaws::replica(info)
+        .into_iter()
+        .chain(flaws::risks(info))
+        .map(|flaw| flaw.in_words())
+        .collect()
 }
 
 #[cfg(test)]
@@ -362,7 +406,9 @@ mod tests {
 
     impl ServerInfo {
         fn age(&self, now: Instant) -> Duration {
-            let Uptime::AtLeast(uptime) = self.uptime(now) else { panic!("its uptime is unknown") };
+            let Uptime::AtLeast(uptime) = self.uptime(now) else {
+                panic!("its uptime is unknown")
+            };
             uptime
         }
     }
@@ -377,7 +423,10 @@ mod tests {
         let now = now();
         assert_eq!(server_info("a", 0, "master", now).age(now), Duration::ZERO);
         assert_eq!(server_info("a", 1, "master", now).age(now), Duration::ZERO);
-        assert_eq!(server_info("a", 10, "master", now).age(now + SECOND / 2), 9 * SECOND + SECOND / 2);
+        assert_eq!(
+            server_info("a", 10, "master", now).age(now + SECOND / 2),
+            9 * SECOND + SECOND / 2
+        );
     }
 
     #[test]
@@ -389,9 +438,15 @@ mod tests {
     #[test]
     fn an_uptime_that_is_missing_or_cannot_be_true_is_unknown() {
         let answers = ["run_id:a\r\n".into(), String::new(), String::new()];
-        assert_eq!(ServerInfo::read(&answers, now()).unwrap().uptime(now()), Uptime::Unknown);
+        assert_eq!(
+            ServerInfo::read(&answers, now()).unwrap().uptime(now()),
+            Uptime::Unknown
+        );
         for seconds in [1_798_000_000, u64::MAX] {
-            assert_eq!(server_info("a", seconds, "master", now()).uptime(now()), Uptime::Unknown);
+            assert_eq!(
+                server_info("a", seconds, "master", now()).uptime(now()),
+                Uptime::Unknown
+            );
         }
     }
 
@@ -399,10 +454,18 @@ mod tests {
     fn without_a_run_id_the_start_tells_one_server_from_another() {
         let (first, seen) = (now(), now() + 10 * SECOND);
         let earlier = server_info("", 500, "master", first);
-        let next = |uptime| server_info("", uptime, "master", seen).after(&earlier, first, seen).age(seen);
+        let next = |uptime| {
+            server_info("", uptime, "master", seen)
+                .after(&earlier, first, seen)
+                .age(seen)
+        };
         assert_eq!(next(510), 509 * SECOND, "the same server");
         assert_eq!(next(5), 4 * SECOND, "it has restarted");
-        assert_eq!([next(100), next(900)], [Duration::ZERO; 2], "another one has taken its place");
+        assert_eq!(
+            [next(100), next(900)],
+            [Duration::ZERO; 2],
+            "another one has taken its place"
+        );
     }
 
     #[test]
@@ -410,7 +473,8 @@ mod tests {
         let first = now();
         let earlier = server_info("a", 10, "master", first);
         // The second uptime alone is rounded down, and would make the server look younger.
-        let again = server_info("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
+        let again =
+            server_info("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
         assert_eq!(again.age(first + SECOND), 10 * SECOND);
     }
 
@@ -436,16 +500,27 @@ mod tests {
     fn an_unseen_promotion_counts_from_the_next_connection() {
         let (last_seen, now) = (now(), now() + 600 * SECOND);
         let earlier = server_info("a", 500, "master", last_seen);
-        let promoted = ServerInfo { has_former_history: true, ..server_info("b", 500, "master", now) };
-        assert_eq!(promoted.after(&earlier, last_seen, now).age(now), Duration::ZERO);
+        let promoted = ServerInfo {
+            has_former_history: true,
+            ..server_info("b", 500, "master", now)
+        };
+        assert_eq!(
+            promoted.after(&earlier, last_seen, now).age(now),
+            Duration::ZERO
+        );
     }
 
     #[test]
     fn a_promoted_replica_counts_its_uptime_from_its_promotion() {
         let first = now();
         let replica = server_info("a", 500, "slave", first);
-        assert_eq!(replica.age(first), Duration::ZERO, "what it grants, it grants as a primary");
-        let promoted = server_info("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
+        assert_eq!(
+            replica.age(first),
+            Duration::ZERO,
+            "what it grants, it grants as a primary"
+        );
+        let promoted =
+            server_info("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
         assert_eq!(promoted.age(first + SECOND), Duration::ZERO);
         let again = server_info("a", 503, "master", first + 3 * SECOND).after(
             &promoted,
@@ -459,24 +534,60 @@ mod tests {
     fn a_new_replication_id_is_a_failover_unless_the_server_shows_that_it_kept_its_role() {
         let now = now();
         let reading = |id: &str, info_calls: u64, stats: &str| {
-            let info = ServerInfo { replication_id: id.into(), ..server_info("a", 500, "master", now) };
-            info.with_command_stats(&format!("cmdstat_info:calls={info_calls},usec=9\r\n{stats}\r\n"))
+            let info = ServerInfo {
+                replication_id: id.into(),
+                ..server_info("a", 500, "master", now)
+            };
+            info.with_command_stats(&format!(
+                "cmdstat_info:calls={info_calls},usec=9\r\n{stats}\r\n"
+            ))
         };
-        let is_failover =
-            |earlier: &ServerInfo, later: ServerInfo| later.after(earlier, now, now).age(now).is_zero();
+        let is_failover = |earlier: &ServerInfo, later: ServerInfo| {
+            later.after(earlier, now, now).age(now).is_zero()
+        };
         let earlier = reading("1", 3, "");
         let backed_up = reading("2", 7, "cmdstat_sync:calls=1,usec=9");
 
         assert!(!is_failover(&earlier, backed_up.clone()));
-        assert!(is_failover(&earlier, ServerInfo { has_former_history: true, ..backed_up.clone() }));
-        assert!(is_failover(&earlier, ServerInfo { is_cluster: true, ..backed_up.clone() }));
-        assert!(is_failover(&earlier, backed_up.clone().with_command_stats("")), "hidden now");
-        assert!(is_failover(&earlier.clone().with_command_stats(""), backed_up), "hidden before");
-        assert!(is_failover(&earlier, reading("2", 3, "")), "the calls of INFO were reset");
-        for command in ["replicaof", "slaveof", "failover", "config|resetstat", "config"] {
+        assert!(is_failover(
+            &earlier,
+            ServerInfo {
+                has_former_history: true,
+                ..backed_up.clone()
+            }
+        ));
+        assert!(is_failover(
+            &earlier,
+            ServerInfo {
+                is_cluster: true,
+                ..backed_up.clone()
+            }
+        ));
+        assert!(
+            is_failover(&earlier, backed_up.clone().with_command_stats("")),
+            "hidden now"
+        );
+        assert!(
+            is_failover(&earlier.clone().with_command_stats(""), backed_up),
+            "hidden before"
+        );
+        assert!(
+            is_failover(&earlier, reading("2", 3, "")),
+            "the calls of INFO were reset"
+        );
+        for command in [
+            "replicaof",
+            "slaveof",
+            "failover",
+            "config|resetstat",
+            "config",
+        ] {
             let stats = format!("cmdstat_{command}:calls=1,usec=9");
             assert!(is_failover(&earlier, reading("2", 7, &stats)), "{command}");
-            assert!(!is_failover(&reading("1", 3, &stats), reading("2", 7, &stats)), "an earlier {command}");
+            assert!(
+                !is_failover(&reading("1", 3, &stats), reading("2", 7, &stats)),
+                "an earlier {command}"
+            );
         }
     }
 
@@ -485,14 +596,19 @@ mod tests {
         let seen = ServerHistory::default();
         seen.record(Some(server_info("a", 500, "slave", Instant::now())));
         assert!(seen.record(None).is_none());
-        let promoted = seen.record(Some(server_info("a", 500, "master", Instant::now()))).unwrap();
+        let promoted = seen
+            .record(Some(server_info("a", 500, "master", Instant::now())))
+            .unwrap();
         assert!(promoted.age(Instant::now()) < SECOND);
     }
 
     #[test]
     fn a_memory_limit_is_a_health_warning_only_with_eviction() {
-        let memory =
-            |limit, policy| health_warnings(&format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"));
+        let memory = |limit, policy| {
+            health_warnings(&format!(
+                "maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"
+            ))
+        };
         assert_eq!(memory("0", "allkeys-lru").len(), 0);
         assert_eq!(memory("1000", "noeviction").len(), 0);
         assert_eq!(

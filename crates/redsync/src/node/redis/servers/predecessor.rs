@@ -1,6 +1,6 @@
-//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case another server
-//! takes over. The protocol's [`FormerPrimary`] has the rules. This file keeps its ages in step with the
-//! system's clock.
+//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case
+//! another server takes over. The protocol's [`FormerPrimary`] has the rules. This file keeps its
+//! ages in step with the system's clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -17,8 +17,8 @@ use crate::sync::Mutex;
 pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
 
 impl Predecessors {
-    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced before
-    /// `seen`.
+    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced
+    /// before `seen`.
     pub(crate) fn record_sight(
         &self,
         key: &str,
@@ -33,7 +33,13 @@ impl Predecessors {
             _ => {
                 let observed = Mutex::new((FormerPrimary::seen(Duration::ZERO), seen));
                 let (marker, endpoint) = (text.to_vec(), endpoint.clone());
-                let primary = Predecessor { marker, endpoint, cut_off, silence: OnceLock::new(), observed };
+                let primary = Predecessor {
+                    marker,
+                    endpoint,
+                    cut_off,
+                    silence: OnceLock::new(),
+                    observed,
+                };
                 known.insert(key.to_owned(), Arc::new(primary));
             }
         }
@@ -72,9 +78,16 @@ pub(crate) struct Predecessor {
 impl Predecessor {
     /// Reads the marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
     pub(crate) fn incarnation(&self) -> Incarnation<&str> {
-        let mut fields = std::str::from_utf8(&self.marker).unwrap_or_default().split([':', ' ']);
+        let mut fields = std::str::from_utf8(&self.marker)
+            .unwrap_or_default()
+            .split([':', ' ']);
         let mut next = || fields.next().unwrap_or_default();
-        Incarnation { run: next(), history: next(), elections: next(), resets: "" }
+        Incarnation {
+            run: next(),
+            history: next(),
+            elections: next(),
+            resets: "",
+        }
     }
 
     /// Returns the observations, with their present ages.
@@ -88,7 +101,11 @@ impl Predecessor {
     }
 
     /// Records what the client observed `at` an earlier instant. `record` gets the time since then.
-    pub(crate) fn observe_at(&self, at: Instant, record: impl FnOnce(&mut FormerPrimary, Duration)) {
+    pub(crate) fn observe_at(
+        &self,
+        at: Instant,
+        record: impl FnOnce(&mut FormerPrimary, Duration),
+    ) {
         self.update(|observed, now| record(observed, now.saturating_since(at)));
     }
 

@@ -1,8 +1,8 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 //!
-//! `WAIT` tells how many replicas have the last write of its own connection, and blocks that connection. So
-//! it has a connection of its own, which first writes a small key. Replication is one ordered stream, so
-//! replicas that have this key have every lease that was granted before.
+//! `WAIT` tells how many replicas have the last write of its own connection, and blocks that
+//! connection. So it has a connection of its own, which first writes a small key. Replication is
+//! one ordered stream, so replicas that have this key have every lease that was granted before.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,13 +25,17 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     pub(crate) fn new(needed: u32, link: Link) -> Self {
-        Self { needed, link, rounds: Rounds::default() }
+        Self {
+            needed,
+            link,
+            rounds: Rounds::default(),
+        }
     }
 
     /// Waits until enough replicas have the lease that the server has just granted.
     ///
-    /// SAFETY RULE (protocol §10): the number of replicas is configured, and never that of the connected
-    /// ones.
+    /// SAFETY RULE (protocol §10): the number of replicas is configured, and never that of the
+    /// connected ones.
     ///
     /// # Errors
     ///
@@ -39,12 +43,16 @@ impl Replicas {
     pub(crate) async fn confirm(&self, primary: &Link) -> Result<(), NodeFault> {
         // A key in the marker's slot stays on this server while the lock's slot moves.
         let live = primary.live();
-        let key = live.as_ref().and_then(|live| Some(live.epoch.as_ref()?.beside("replicated")));
+        let key = live
+            .as_ref()
+            .and_then(|live| Some(live.epoch.as_ref()?.beside("replicated")));
         let (Some(live), Some(key)) = (live, key) else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
         let server_info = primary.known_info();
-        let run_id = server_info.as_ref().map_or("", |server_info| server_info.run_id());
+        let run_id = server_info
+            .as_ref()
+            .map_or("", |server_info| server_info.run_id());
         let count = async {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.live() {
@@ -63,21 +71,36 @@ impl Replicas {
         if confirmed >= needed {
             return Ok(());
         }
-        let message =
-            format!("only {confirmed} of {needed} replicas have confirmed the lease, so it does not count");
+        let message = format!(
+            "only {confirmed} of {needed} replicas have confirmed the lease, so it does not count"
+        );
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
 
     async fn count(&self, key: &str, run_id: &str) -> Result<u32, NodeFault> {
-        let write = Command::new("SET").arg(key).arg("").arg("PX").number(KEY_EXPIRY);
-        let wait = Command::new("WAIT").number(self.needed.into()).number(WAIT_TIMEOUT.as_millis() as u64);
+        let write = Command::new("SET")
+            .arg(key)
+            .arg("")
+            .arg("PX")
+            .number(KEY_EXPIRY);
+        let wait = Command::new("WAIT")
+            .number(self.needed.into())
+            .number(WAIT_TIMEOUT.as_millis() as u64);
         // The server executes them in this order.
-        let (written, replicas) = tokio::join!(biased; self.link.execute(write), self.link.execute(wait));
+        let (written, replicas) =
+            tokio::join!(biased; self.link.execute(write), self.link.execute(wait));
         written?;
         // The address may lead to another server by now.
-        if self.link.known_info().is_none_or(|server_info| server_info.run_id() != run_id) {
+        if self
+            .link
+            .known_info()
+            .is_none_or(|server_info| server_info.run_id() != run_id)
+        {
             self.link.disconnect();
-            return Err(NodeFault::refused(TAKEN_OVER, "another server has just taken over"));
+            return Err(NodeFault::refused(
+                TAKEN_OVER,
+                "another server has just taken over",
+            ));
         }
         match replicas? {
             Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
@@ -103,14 +126,20 @@ struct Round {
 }
 
 impl Rounds {
-    /// Returns how many replicas have every lease that was granted before this call. `count` finds out,
-    /// unless another caller has just done so.
-    async fn next(&self, count: impl Future<Output = Result<u32, NodeFault>>) -> Result<u32, NodeFault> {
+    /// Returns how many replicas have every lease that was granted before this call. `count` finds
+    /// out, unless another caller has just done so.
+    async fn next(
+        &self,
+        count: impl Future<Output = Result<u32, NodeFault>>,
+    ) -> Result<u32, NodeFault> {
         let number = self.callers.fetch_add(1, Ordering::Relaxed) + 1;
         let mut last = self.last.lock().await;
         if last.upto < number {
             let upto = self.callers.load(Ordering::Relaxed);
-            *last = Round { upto, replicas: count.await? };
+            *last = Round {
+                upto,
+                replicas: count.await?,
+            };
         }
         Ok(last.replicas)
     }

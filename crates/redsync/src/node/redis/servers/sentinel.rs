@@ -1,11 +1,12 @@
 //! A server that Sentinel watches: the sentinels know which one is the primary.
 //!
-//! Before each connection, the client queries all sentinels in parallel, and connects to the address that
-//! most of them name. A sentinel may be out of date, so the server itself has to say that it is the primary.
+//! Before each connection, the client queries all sentinels in parallel, and connects to the
+//! address that most of them name. A sentinel may be out of date, so the server itself has to say
+//! that it is the primary.
 //!
-//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting leases. So
-//! the client polls the sentinels while it sends requests, and disconnects from a server that they no longer
-//! name.
+//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting
+//! leases. So the client polls the sentinels while it sends requests, and disconnects from a server
+//! that they no longer name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,9 @@ use crate::node::redis::client::Command;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::endpoint::Endpoint;
-use crate::node::redis::servers::discovery::{IdleConnection, Replies, most_useful_fault, query_all_reusing};
+use crate::node::redis::servers::discovery::{
+    IdleConnection, Replies, most_useful_fault, query_all_reusing,
+};
 use crate::node::redis::wire::Value;
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::{Instant, Quorum};
@@ -38,15 +41,19 @@ pub(crate) struct SentinelPrimary {
 type Named = Option<(String, u16)>;
 
 impl SentinelPrimary {
-    /// Queries the sentinels for the primary's address. Keeps the connections to them for later polls.
+    /// Queries the sentinels for the primary's address. Keeps the connections to them for later
+    /// polls.
     ///
     /// # Errors
     ///
     /// If no sentinel answers, or if none knows the name.
     pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
         let asked = SystemClock.now();
-        let connections: Vec<IdleConnection> =
-            self.sentinels.iter().map(|_| IdleConnection::default()).collect();
+        let connections: Vec<IdleConnection> = self
+            .sentinels
+            .iter()
+            .map(|_| IdleConnection::default())
+            .collect();
         let answers = self.query(&connections).await;
         match most_named(&answers) {
             Some((Some((host, port)), _)) => {
@@ -73,8 +80,9 @@ impl SentinelPrimary {
             }
             Some((None, _)) => {
                 let name = &self.primary;
-                let message =
-                    format!("the sentinels watch no primary called {name:?}; `SENTINEL masters` lists them");
+                let message = format!(
+                    "the sentinels watch no primary called {name:?}; `SENTINEL masters` lists them"
+                );
                 Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
             }
             None => Err(silent(answers)),
@@ -94,7 +102,9 @@ impl SentinelPrimary {
             self.decided(answers).is_some()
         };
         let others_are_silent = async {
-            _ = so_far.wait_for(|answers| named(answers).any(|named| named.is_some())).await;
+            _ = so_far
+                .wait_for(|answers| named(answers).any(|named| named.is_some()))
+                .await;
             sleep(REPLY_TIMEOUT).await;
         };
         let (login, command) = ((&self.login, &self.account), self.command());
@@ -106,7 +116,9 @@ impl SentinelPrimary {
     }
 
     fn command(&self) -> Command {
-        Command::new("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.primary)
+        Command::new("SENTINEL")
+            .arg("GET-MASTER-ADDR-BY-NAME")
+            .arg(&self.primary)
     }
 
     /// Returns the answer that more than half of all sentinels gave.
@@ -118,9 +130,9 @@ impl SentinelPrimary {
 
 /// The sentinels of an open connection, which polls them.
 ///
-/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its server
-/// within [`RECENT`]. If they are silent, it counts nevertheless. Otherwise no lock could be taken while they
-/// are down.
+/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its
+/// server within [`RECENT`]. If they are silent, it counts nevertheless. Otherwise no lock could be
+/// taken while they are down.
 pub(crate) struct Sentinels {
     watched: SentinelPrimary,
     connections: Vec<IdleConnection>,
@@ -137,8 +149,8 @@ struct Status {
     named: Instant,
     /// The same, if more than half of all sentinels have answered so.
     agreed: Instant,
-    /// How many sentinels named this server in the last complete poll. Requests do not wait for more replies
-    /// than that.
+    /// How many sentinels named this server in the last complete poll. Requests do not wait for
+    /// more replies than that.
     answering: usize,
     /// False if they did not answer in time. No request waits for them then.
     is_awaited: bool,
@@ -147,18 +159,26 @@ struct Status {
 }
 
 impl Sentinels {
-    /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if the
-    /// sentinels name another server.
-    pub(crate) fn poll_if_due(self: &Arc<Self>, runtime: &Handle, leave: impl FnOnce() + Send + 'static) {
+    /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if
+    /// the sentinels name another server.
+    pub(crate) fn poll_if_due(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        leave: impl FnOnce() + Send + 'static,
+    ) {
         let now = SystemClock.now();
         let is_due = self.status.send_if_modified(|status| {
             let since = now.saturating_since(status.asked);
             if since < POLL_INTERVAL {
                 return false;
             }
-            // After an idle period, requests wait for the sentinels again, even if the last poll had no
-            // reply.
-            *status = Status { asked: now, is_awaited: status.is_awaited || since >= FRESH, ..*status };
+            // After an idle period, requests wait for the sentinels again, even if the last poll
+            // had no reply.
+            *status = Status {
+                asked: now,
+                is_awaited: status.is_awaited || since >= FRESH,
+                ..*status
+            };
             true
         });
         if !is_due {
@@ -172,10 +192,15 @@ impl Sentinels {
         });
     }
 
-    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests need not
-    /// wait for the slowest.
+    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
+    /// need not wait for the slowest.
     async fn poll(&self, asked: Instant) -> Verdict {
-        let SentinelPrimary { sentinels, login, account, .. } = &self.watched;
+        let SentinelPrimary {
+            sentinels,
+            login,
+            account,
+            ..
+        } = &self.watched;
         let answering = self.status.borrow().answering;
         let is_replaced = |answers: &Replies| {
             let named = self.watched.decided(answers).flatten();
@@ -187,15 +212,21 @@ impl Sentinels {
             named.is_some() && named != self.server
         };
         let command = self.watched.command();
-        let answers =
-            query_all_reusing(&self.connections, sentinels, (login, account), &command, is_replaced);
+        let answers = query_all_reusing(
+            &self.connections,
+            sentinels,
+            (login, account),
+            &command,
+            is_replaced,
+        );
         let verdict = match timeout(POLL_INTERVAL, answers).await {
             Ok(answers) => {
                 self.record_agreement(asked, &answers);
                 let votes = votes_for(&self.server, &answers);
                 // If none named this server, the next poll must not be decided by its first reply.
-                self.status
-                    .send_modify(|status| status.answering = if votes > 0 { votes } else { usize::MAX });
+                self.status.send_modify(|status| {
+                    status.answering = if votes > 0 { votes } else { usize::MAX }
+                });
                 self.judge(&answers)
             }
             Err(_) => Verdict::Nothing,
@@ -206,7 +237,8 @@ impl Sentinels {
 
     fn record_agreement(&self, asked: Instant, answers: &Replies) {
         if self.watched.decided(answers).as_ref() == Some(&self.server) {
-            self.status.send_modify(|status| status.agreed = status.agreed.max(asked));
+            self.status
+                .send_modify(|status| status.agreed = status.agreed.max(asked));
         }
     }
 
@@ -223,7 +255,11 @@ impl Sentinels {
     fn record(&self, asked: Instant, verdict: Verdict) {
         self.status.send_modify(|status| match verdict {
             Verdict::This => {
-                *status = Status { named: status.named.max(asked), is_awaited: true, ..*status };
+                *status = Status {
+                    named: status.named.max(asked),
+                    is_awaited: true,
+                    ..*status
+                };
             }
             Verdict::Another => status.is_replaced = true,
             Verdict::Nothing => status.is_awaited = false,
@@ -234,7 +270,8 @@ impl Sentinels {
     ///
     /// # Errors
     ///
-    /// If they name another server. The reply that has just arrived from this one does not count then.
+    /// If they name another server. The reply that has just arrived from this one does not count
+    /// then.
     pub(crate) async fn confirm(&self) -> Result<(), NodeFault> {
         self.wait_for_verdict(RECENT).await
     }
@@ -244,7 +281,8 @@ impl Sentinels {
         self.wait_for_verdict(FRESH).await
     }
 
-    /// True if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait for them.
+    /// True if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait for
+    /// them.
     pub(crate) fn is_awaited(&self) -> bool {
         let (now, status) = (SystemClock.now(), *self.status.borrow());
         let is_awaited = status.is_awaited || now.saturating_since(status.asked) >= FRESH;
@@ -256,16 +294,19 @@ impl Sentinels {
         self.status.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
     }
 
-    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their silence
-    /// does not count here.
+    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their
+    /// silence does not count here.
     pub(crate) fn recent_sight(&self) -> Option<Instant> {
-        Some(self.last_sight()).filter(|seen| SystemClock.now().saturating_since(*seen) < LEFT_WITHIN)
+        Some(self.last_sight())
+            .filter(|seen| SystemClock.now().saturating_since(*seen) < LEFT_WITHIN)
     }
 
     async fn wait_for_verdict(&self, at_most_old: Duration) -> Result<(), NodeFault> {
         let now = SystemClock.now();
         let is_settled = |status: &Status| {
-            status.is_replaced || !status.is_awaited || now.saturating_since(status.named) < at_most_old
+            status.is_replaced
+                || !status.is_awaited
+                || now.saturating_since(status.named) < at_most_old
         };
         let mut status = *self.status.borrow();
         if !is_settled(&status) {
@@ -277,7 +318,9 @@ impl Sentinels {
             }
         }
         match status.is_replaced {
-            true => Err(NodeFault::disconnected("the sentinels name another primary by now")),
+            true => Err(NodeFault::disconnected(
+                "the sentinels name another primary by now",
+            )),
             false => Ok(()),
         }
     }
@@ -295,23 +338,23 @@ enum Verdict {
 /// The shortest interval between two polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls more often
-/// than that, and never waits.
+/// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls
+/// more often than that, and never waits.
 const RECENT: Duration = Duration::from_secs(2);
 
-/// For how long a former primary may go on granting leases that count. The sentinels tell each other of a
-/// takeover within a second.
+/// For how long a former primary may go on granting leases that count. The sentinels tell each
+/// other of a takeover within a second.
 pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
 
-/// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the reply
-/// arrives.
+/// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the
+/// reply arrives.
 const FRESH: Duration = Duration::from_millis(1_500);
 
 /// How long requests wait for the sentinels, from the start of a poll.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown", because a
-/// sentinel may have lost its configuration.
+/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown",
+/// because a sentinel may have lost its configuration.
 fn most_named(answers: &Replies) -> Option<(Named, usize)> {
     let counted = named(answers).map(|answer| (votes_for(&answer, answers), answer));
     let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;
@@ -323,7 +366,9 @@ fn votes_for(server: &Named, answers: &Replies) -> usize {
 }
 
 fn named(answers: &Replies) -> impl Iterator<Item = Named> {
-    answers.iter().filter_map(|(_, answer)| address(answer.as_ref().ok()?))
+    answers
+        .iter()
+        .filter_map(|(_, answer)| address(answer.as_ref().ok()?))
 }
 
 /// Reads a sentinel's answer: host and port, or nil. `None` if it is neither.
@@ -377,7 +422,11 @@ mod tests {
     #[test]
     fn the_address_that_most_sentinels_name_wins() {
         assert_eq!(winner(&[Some(1), Some(2), Some(2)]), Some((Some(2), 2)));
-        assert_eq!(winner(&[None, None, Some(1)]), Some((Some(1), 1)), "two sentinels forgot the name");
+        assert_eq!(
+            winner(&[None, None, Some(1)]),
+            Some((Some(1), 1)),
+            "two sentinels forgot the name"
+        );
         assert_eq!(winner(&[None]), Some((None, 1)));
         assert_eq!(winner(&[]), None);
     }

@@ -1,7 +1,8 @@
 //! Detects a proxy that spreads keys over several servers, its *shards*.
 //!
-//! The marker key lives on one shard, and shows no restart or failover of the others. So a new connection
-//! with the failover guard asks which server runs the scripts for the marker, and for some random keys.
+//! The marker key lives on one shard, and shows no restart or failover of the others. So a new
+//! connection with the failover guard asks which server runs the scripts for the marker, and for
+//! some random keys.
 
 use std::iter;
 
@@ -24,23 +25,34 @@ pub(crate) enum Shards {
 
 /// The scripts to send, in this order. The first and the last have the marker for their key.
 ///
-/// A named user gets only keys that match the manual's ACL pattern, because each refusal fills the ACL log.
-/// Otherwise every other key has no such prefix, which a proxy might take for a hash tag.
+/// A named user gets only keys that match the manual's ACL pattern, because each refusal fills the
+/// ACL log. Otherwise every other key has no such prefix, which a proxy might take for a hash tag.
 pub(crate) fn questions(account: &Account) -> impl Iterator<Item = Command> {
     let is_named = account.acl_user() != "default";
     let random = (0..KEYS).map(move |number| {
         // Long, because some proxies hash similar keys to the same shard.
         let word = format!("{:x}", rand::random::<u128>());
-        if is_named || number % 2 == 0 { MARKER.replace("marker", &word) } else { word }
+        if is_named || number % 2 == 0 {
+            MARKER.replace("marker", &word)
+        } else {
+            word
+        }
     });
-    let keys = iter::once(MARKER.to_owned()).chain(random).chain([MARKER.to_owned()]);
+    let keys = iter::once(MARKER.to_owned())
+        .chain(random)
+        .chain([MARKER.to_owned()]);
     keys.map(|key| RUN_ID.by_source(&[[key.as_str(), "", ""]]))
 }
 
 impl Shards {
     pub(crate) fn shown_by(replies: &[Value]) -> Self {
-        let [marked, others @ .., again] = replies else { return Self::Unsettled };
-        let others: Vec<_> = others.iter().filter(|reply| !is_about_the_key(reply)).collect();
+        let [marked, others @ .., again] = replies else {
+            return Self::Unsettled;
+        };
+        let others: Vec<_> = others
+            .iter()
+            .filter(|reply| !is_about_the_key(reply))
+            .collect();
         let runs: Vec<_> = others.iter().filter_map(|reply| run_in(reply)).collect();
         match run_in(marked) {
             None if is_about_the_key(marked) => Self::One,
@@ -55,7 +67,9 @@ impl Shards {
 
 /// Returns the reply that says why the shards are [unsettled](Shards::Unsettled), if one does.
 pub(crate) fn first_failure(replies: Vec<Value>) -> Option<Value> {
-    replies.into_iter().find(|reply| matches!(reply, Value::Error(_)) && !is_about_the_key(reply))
+    replies
+        .into_iter()
+        .find(|reply| matches!(reply, Value::Error(_)) && !is_about_the_key(reply))
 }
 
 fn run_in(reply: &Value) -> Option<&[u8]> {
@@ -93,7 +107,10 @@ mod tests {
     #[test]
     fn a_shard_that_is_down_is_not_reported_as_a_missing_right() {
         let failure = first_failure(replies("a NOPERM MOVED LOADING a"));
-        assert!(matches!(&failure, Some(Value::Error(error)) if error.code() == "LOADING"), "{failure:?}");
+        assert!(
+            matches!(&failure, Some(Value::Error(error)) if error.code() == "LOADING"),
+            "{failure:?}"
+        );
         assert!(first_failure(replies("a NOPERM b b")).is_none());
     }
 
@@ -101,9 +118,18 @@ mod tests {
     fn only_another_run_id_while_the_marker_s_server_stays_shows_shards() {
         assert_eq!(["a a b a", "a ERR b a"].map(shown_by), [Shards::Several; 2]);
         assert_eq!(
-            ["a a a a", "a NOPERM a a", "a ERR ERR a", "MOVED a MOVED MOVED"].map(shown_by),
+            [
+                "a a a a",
+                "a NOPERM a a",
+                "a ERR ERR a",
+                "MOVED a MOVED MOVED"
+            ]
+            .map(shown_by),
             [Shards::One; 4]
         );
-        assert_eq!(["a a b b", "a ERR a a", "BUSY a a a"].map(shown_by), [Shards::Unsettled; 3]);
+        assert_eq!(
+            ["a a b b", "a ERR a a", "BUSY a a a"].map(shown_by),
+            [Shards::Unsettled; 3]
+        );
     }
 }

@@ -16,7 +16,9 @@ pub(crate) fn slot_of(key: &[u8]) -> u16 {
 
 /// Returns the part of a key that determines its slot.
 pub(crate) fn hashed(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
+    let Some(open) = key.iter().position(|byte| *byte == b'{') else {
+        return key;
+    };
     let rest = &key[open + 1..];
     match rest.iter().position(|byte| *byte == b'}') {
         None | Some(0) => key,
@@ -44,8 +46,8 @@ pub(crate) fn tag_of(slot: u16) -> String {
     NUMBERS[usize::from(slot % SLOTS)].to_string()
 }
 
-/// CRC16 of the XMODEM protocol, with the polynomial x¹⁶ + x¹² + x⁵ + 1. It divides a byte at a time, because
-/// [`tag_of`] hashes some 100,000 keys within the time-out of a connection.
+/// CRC16 of the XMODEM protocol, with the polynomial x¹⁶ + x¹² + x⁵ + 1. It divides a byte at a
+/// time, because [`tag_of`] hashes some 100,000 keys within the time-out of a connection.
 fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| {
         let top = (crc >> 8) ^ u16::from(*byte);
@@ -75,46 +77,63 @@ pub(crate) struct Member {
 }
 
 impl SlotMap {
-    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own host. `None`
-    /// if it has another form, or if no server has slots.
+    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own
+    /// host. `None` if it has another form, or if no server has slots.
     pub(crate) fn read(answer: &Value, asked: &str) -> Option<Self> {
-        let Value::Array(ranges) = answer else { return None };
+        let Value::Array(ranges) = answer else {
+            return None;
+        };
         let mut map = Self::default();
         for range in ranges {
-            let Value::Array(parts) = range else { return None };
-            let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = parts.as_slice() else {
+            let Value::Array(parts) = range else {
+                return None;
+            };
+            let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = parts.as_slice()
+            else {
                 return None;
             };
             let primary = member(primary, asked)?;
-            for member in
-                std::iter::once(primary.clone()).chain(replicas.iter().filter_map(|part| member(part, asked)))
+            for member in std::iter::once(primary.clone())
+                .chain(replicas.iter().filter_map(|part| member(part, asked)))
             {
                 if !map.members.contains(&member) {
                     map.members.push(member);
                 }
             }
-            map.ranges.push((u16::try_from(*first).ok()?, u16::try_from(*last).ok()?, primary));
+            map.ranges.push((
+                u16::try_from(*first).ok()?,
+                u16::try_from(*last).ok()?,
+                primary,
+            ));
         }
         (!map.ranges.is_empty()).then_some(map)
     }
 
     /// True if the cluster shows the ids of its primaries. No id has a colon.
     pub(crate) fn has_ids(&self) -> bool {
-        self.ranges.iter().all(|(_, _, primary)| !primary.id.contains(':'))
+        self.ranges
+            .iter()
+            .all(|(_, _, primary)| !primary.id.contains(':'))
     }
 
     /// True if the server at `address` keeps any slots.
     pub(crate) fn has_primary(&self, address: &HostAndPort) -> bool {
-        self.ranges.iter().any(|(_, _, primary)| primary.address == *address)
+        self.ranges
+            .iter()
+            .any(|(_, _, primary)| primary.address == *address)
     }
 
-    /// Returns the slot for the marker key of the server `id`. All clients choose the same: the first of its
-    /// slots in a scrambled order. So a slot that moves hardly ever changes the choice. `None` if the server
-    /// has no slots.
+    /// Returns the slot for the marker key of the server `id`. All clients choose the same: the
+    /// first of its slots in a scrambled order. So a slot that moves hardly ever changes the
+    /// choice. `None` if the server has no slots.
     ///
-    /// With equal shares, the choice is among a server's last slots, because tools move the first ones first.
+    /// With equal shares, the choice is among a server's last slots, because tools move the first
+    /// ones first.
     pub(crate) fn home_slot(&self, id: &str) -> Option<u16> {
-        let own = self.ranges.iter().filter(|(_, _, primary)| primary.id == id);
+        let own = self
+            .ranges
+            .iter()
+            .filter(|(_, _, primary)| primary.id == id);
         own.flat_map(|&(first, last, _)| first..=last)
             .min_by_key(|slot| slot.wrapping_mul(SCRAMBLE.0).wrapping_add(SCRAMBLE.1) % SLOTS)
     }
@@ -126,13 +145,19 @@ const SCRAMBLE: (u16, u16) = (11_747, 8_653);
 /// The host of a server that should announce a name and does not.
 const UNNAMED: &str = "?";
 
-/// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server is
-/// reached by the host that was `asked`.
+/// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server
+/// is reached by the host that was `asked`.
 fn member(value: &Value, asked: &str) -> Option<Member> {
-    let Value::Array(parts) = value else { return None };
-    let [host, Value::Int(port), more @ ..] = parts.as_slice() else { return None };
+    let Value::Array(parts) = value else {
+        return None;
+    };
+    let [host, Value::Int(port), more @ ..] = parts.as_slice() else {
+        return None;
+    };
     let host = match host {
-        Value::Text(host) if host == UNNAMED.as_bytes() => more.get(1).and_then(|more| value_of(more, "ip")),
+        Value::Text(host) if host == UNNAMED.as_bytes() => {
+            more.get(1).and_then(|more| value_of(more, "ip"))
+        }
         Value::Text(host) => Some(host),
         _ => None,
     };
@@ -144,12 +169,17 @@ fn member(value: &Value, asked: &str) -> Option<Member> {
         Some(Value::Text(id)) if !id.is_empty() => String::from_utf8(id.clone()).ok()?,
         _ => format!("{host}:{port}"),
     };
-    Some(Member { id, address: (host, u16::try_from(*port).ok()?) })
+    Some(Member {
+        id,
+        address: (host, u16::try_from(*port).ok()?),
+    })
 }
 
 /// Returns the text that belongs to `name` in a reply of names and values.
 pub(crate) fn value_of<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> {
-    let Value::Array(parts) = reply else { return None };
+    let Value::Array(parts) = reply else {
+        return None;
+    };
     let is_named = |found: &Value| matches!(found, Value::Text(found) if found == name.as_bytes());
     match parts.chunks_exact(2).find(|pair| is_named(&pair[0]))? {
         [_, Value::Text(text)] => Some(text),
@@ -170,8 +200,8 @@ pub(crate) enum Redirected {
     Unnamed(u16),
 }
 
-/// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it. The host
-/// is missing if it is that of the server at `asked`.
+/// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it.
+/// The host is missing if it is that of the server at `asked`.
 pub(crate) fn redirection(details: &str, asked: &str) -> Option<(u16, Redirected)> {
     let (slot, address) = details.split_once(' ')?;
     let (host, port) = address.trim_end().rsplit_once(':')?;
@@ -215,16 +245,29 @@ mod tests {
     }
 
     fn map(ranges: &[(u16, u16, &str)]) -> SlotMap {
-        let primary = |id: &str| Member { id: id.into(), address: ("h".into(), 1) };
-        let ranges = ranges.iter().map(|&(first, last, id)| (first, last, primary(id)));
-        SlotMap { ranges: ranges.collect(), members: Vec::new() }
+        let primary = |id: &str| Member {
+            id: id.into(),
+            address: ("h".into(), 1),
+        };
+        let ranges = ranges
+            .iter()
+            .map(|&(first, last, id)| (first, last, primary(id)));
+        SlotMap {
+            ranges: ranges.collect(),
+            members: Vec::new(),
+        }
     }
 
     #[test]
     fn a_server_s_home_slot_is_its_own_and_stays_when_others_move() {
         let homes = |a: &[(u16, u16)], b: &[(u16, u16)]| {
-            let all = a.iter().map(|range| (range, "a")).chain(b.iter().map(|range| (range, "b")));
-            let map = map(&all.map(|(&(first, last), id)| (first, last, id)).collect::<Vec<_>>());
+            let all = a
+                .iter()
+                .map(|range| (range, "a"))
+                .chain(b.iter().map(|range| (range, "b")));
+            let map = map(&all
+                .map(|(&(first, last), id)| (first, last, id))
+                .collect::<Vec<_>>());
             (map.home_slot("a").unwrap(), map.home_slot("b").unwrap())
         };
         let before = homes(&[(0, 8_000)], &[(8_001, 16_383)]);
@@ -232,10 +275,16 @@ mod tests {
         for primaries in 2..10_u16 {
             let share = SLOTS / primaries;
             let home = map(&[(share, 2 * share - 1, "a")]).home_slot("a").unwrap();
-            assert!(home > 2 * share - share / 4, "{primaries} primaries: {home}");
+            assert!(
+                home > 2 * share - share / 4,
+                "{primaries} primaries: {home}"
+            );
         }
         let changes = (1..8_000).step_by(20).filter(|&slot| {
-            homes(&[(0, slot - 1), (slot + 1, 8_000)], &[(slot, slot), (8_001, 16_383)]) != before
+            homes(
+                &[(0, slot - 1), (slot + 1, 8_000)],
+                &[(slot, slot), (8_001, 16_383)],
+            ) != before
         });
         assert!(changes.count() < 3);
         assert_eq!(map(&[(0, 16_383, "a")]).home_slot("b"), None);
@@ -247,7 +296,10 @@ mod tests {
         assert_eq!(redirection("3999 10.0.0.1:6381", "h"), to("10.0.0.1"));
         assert_eq!(redirection("3999 ::1:6381", "h"), to("::1"));
         assert_eq!(redirection("3999 :6381", "h"), to("h"));
-        assert_eq!(redirection("3999 ?:6381", "h"), Some((3999, Redirected::Unnamed(6381))));
+        assert_eq!(
+            redirection("3999 ?:6381", "h"),
+            Some((3999, Redirected::Unnamed(6381)))
+        );
         assert_eq!(redirection("nonsense", "h"), None);
     }
 
@@ -257,8 +309,11 @@ mod tests {
             let server = Value::Array(vec![Value::Text("h".into()), Value::Int(port)]);
             Value::Array(vec![Value::Int(first), Value::Int(last), server])
         };
-        let read =
-            SlotMap::read(&Value::Array(vec![range(0, 8_000, 1), range(8_001, 16_383, 2)]), "h").unwrap();
+        let read = SlotMap::read(
+            &Value::Array(vec![range(0, 8_000, 1), range(8_001, 16_383, 2)]),
+            "h",
+        )
+        .unwrap();
         let with_ids = map(&[(0, 8_000, "a"), (8_001, 16_383, "b")]);
         assert!(with_ids.has_ids() && !read.has_ids());
         assert_eq!(read.home_slot(&read.members[1].id), with_ids.home_slot("b"));
@@ -275,7 +330,10 @@ mod tests {
         assert_eq!(host(text("?"), flat()), "10.0.0.1");
         assert_eq!(host(text("name"), flat()), "name");
         // The server does not know its own address, or cannot know how clients reach it.
-        assert_eq!(host(text("?"), Value::Array(vec![text("ip"), text("")])), "asked");
+        assert_eq!(
+            host(text("?"), Value::Array(vec![text("ip"), text("")])),
+            "asked"
+        );
         assert_eq!(host(text(""), Value::Array(vec![])), "asked");
         assert_eq!(host(Value::Nil, flat()), "asked");
     }

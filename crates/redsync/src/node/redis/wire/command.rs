@@ -1,5 +1,5 @@
-//! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy of its
-//! bytes.
+//! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy
+//! of its bytes.
 //!
 //! Most of the builder is inlined. `redsync-bench cost` shows what that saves: about 2 % of a pair.
 
@@ -14,7 +14,8 @@ pub struct Command {
     effect: Effect,
 }
 
-/// Whether a command may grant a lease. If so, a server that may fail over needs a check of its epoch.
+/// Whether a command may grant a lease. If so, a server that may fail over needs a check of its
+/// epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Effect {
     #[default]
@@ -38,7 +39,11 @@ impl Command {
         /// The length of a part, and the line ends.
         const FRAME: usize = 8;
         let parts = Vec::with_capacity(name.len() + bytes + (1 + arguments) * FRAME);
-        Self { parts, ..Self::default() }.arg(name)
+        Self {
+            parts,
+            ..Self::default()
+        }
+        .arg(name)
     }
 
     pub(crate) fn with_effect(self, effect: Effect) -> Self {
@@ -88,11 +93,14 @@ impl Command {
 
     /// Returns the command's name and its arguments, as they are sent.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        Parts { rest: &self.parts, left: self.count }
+        Parts {
+            rest: &self.parts,
+            left: self.count,
+        }
     }
 
-    /// Appends the call of a script that begins with this command, and has these `keys` and `arguments`.
-    /// Empties both.
+    /// Appends the call of a script that begins with this command, and has these `keys` and
+    /// `arguments`. Empties both.
     pub(super) fn write_call(self, keys: &mut Self, arguments: &mut Self, bytes: &mut Vec<u8>) {
         let head = self.number(keys.count as u64);
         write_head(b'*', head.count + keys.count + arguments.count, bytes);
@@ -108,7 +116,15 @@ impl Command {
         let verb = self.parts().next().unwrap_or_default();
         matches!(
             verb,
-            b"AUTH" | b"SET" | b"GET" | b"DEL" | b"PTTL" | b"PEXPIRE" | b"EVAL" | b"EVALSHA" | [b'Z', ..]
+            b"AUTH"
+                | b"SET"
+                | b"GET"
+                | b"DEL"
+                | b"PTTL"
+                | b"PEXPIRE"
+                | b"EVAL"
+                | b"EVALSHA"
+                | [b'Z', ..]
         )
     }
 
@@ -129,9 +145,12 @@ impl<'a> Iterator for Parts<'a> {
 
     fn next(&mut self) -> Option<&'a [u8]> {
         self.left = self.left.checked_sub(1)?;
-        let digits = self.rest[1..].iter().take_while(|byte| byte.is_ascii_digit());
-        let (begin, length) =
-            digits.fold((3, 0), |(at, length), digit| (at + 1, length * 10 + usize::from(digit - b'0')));
+        let digits = self.rest[1..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_digit());
+        let (begin, length) = digits.fold((3, 0), |(at, length), digit| {
+            (at + 1, length * 10 + usize::from(digit - b'0'))
+        });
         let part = &self.rest[begin..begin + length];
         self.rest = &self.rest[begin + length + 2..];
         Some(part)
@@ -150,7 +169,9 @@ fn write_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     let digit = |number: usize| b'0' + (number % 10) as u8;
     match number {
         ..10 => bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
-        10..100 => bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n']),
+        10..100 => {
+            bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n'])
+        }
         _ => write_long_head(kind, number, bytes),
     }
 }
@@ -179,7 +200,12 @@ fn decimal(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.parts().next().unwrap_or_default();
-        write!(f, "Command({}, {} arguments)", String::from_utf8_lossy(name), self.parts().len() - 1)
+        write!(
+            f,
+            "Command({}, {} arguments)",
+            String::from_utf8_lossy(name),
+            self.parts().len() - 1
+        )
     }
 }
 
@@ -197,9 +223,23 @@ mod tests {
 
     #[test]
     fn numbers_and_joined_parts_are_one_argument_each() {
-        let command = Command::with_room("X", 0, 0).number(0).number(9).number(10).joined(&["a", "", "bc"]);
+        let command = Command::with_room("X", 0, 0)
+            .number(0)
+            .number(9)
+            .number(10)
+            .joined(&["a", "", "bc"]);
         let command = command.number(u64::MAX);
         let parts: Vec<&[u8]> = command.parts().collect();
-        assert_eq!(parts, [b"X".as_slice(), b"0", b"9", b"10", b"abc", b"18446744073709551615"]);
+        assert_eq!(
+            parts,
+            [
+                b"X".as_slice(),
+                b"0",
+                b"9",
+                b"10",
+                b"abc",
+                b"18446744073709551615"
+            ]
+        );
     }
 }

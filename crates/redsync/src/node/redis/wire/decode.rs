@@ -1,14 +1,15 @@
 //! The RESP2 and RESP3 decoder. It limits the memory that one message may take.
 //!
-//! The decoder keeps the elements that are complete. So it never reads a byte twice, however the bytes
-//! arrive. It counts a length or count as soon as the server announces it, before it reserves any memory.
+//! The decoder keeps the elements that are complete. So it never reads a byte twice, however the
+//! bytes arrive. It counts a length or count as soon as the server announces it, before it reserves
+//! any memory.
 
 use std::fmt;
 
 use super::value::{ErrorReply, Value};
 
-/// The limit for one message: its bytes, plus [`ELEMENT`] for each element. The longest legitimate reply
-/// lists a hundred waiters, in some 100 kB.
+/// The limit for one message: its bytes, plus [`ELEMENT`] for each element. The longest legitimate
+/// reply lists a hundred waiters, in some 100 kB.
 const MAX_MESSAGE: usize = 1 << 20;
 
 /// What an element of an array costs in memory, however short it is on the wire.
@@ -77,8 +78,8 @@ enum Element {
 }
 
 impl Decoder {
-    /// Reads `bytes`, which follow those that earlier calls have used. Returns how many it has used now, and
-    /// a message if one is complete.
+    /// Reads `bytes`, which follow those that earlier calls have used. Returns how many it has used
+    /// now, and a message if one is complete.
     ///
     /// # Errors
     ///
@@ -95,7 +96,11 @@ impl Decoder {
                     if self.open.len() == DEPTH {
                         return Err(DecodeError::TooLarge);
                     }
-                    self.open.push(Open { kind, lacks, values: Vec::with_capacity(lacks) });
+                    self.open.push(Open {
+                        kind,
+                        lacks,
+                        values: Vec::with_capacity(lacks),
+                    });
                     None
                 }
             };
@@ -109,7 +114,9 @@ impl Decoder {
 
     /// Reads the element that `bytes` begin with, and its length. `None` if it is incomplete.
     fn element(&mut self, bytes: &[u8]) -> Result<Option<(Element, usize)>, DecodeError> {
-        let Some(end) = self.line_end(bytes)? else { return Ok(None) };
+        let Some(end) = self.line_end(bytes)? else {
+            return Ok(None);
+        };
         let (Some((&kind, line)), length) = (bytes[..end].split_first(), end + 2) else {
             return Err(DecodeError::Malformed);
         };
@@ -121,12 +128,18 @@ impl Decoder {
             b'#' => whole(Value::Int((line == b"t").into())),
             b'_' => whole(Value::Nil),
             b'$' | b'=' | b'!' => {
-                let Some(size) = count(line)? else { return whole(Value::Nil) };
+                let Some(size) = count(line)? else {
+                    return whole(Value::Nil);
+                };
                 if self.cost + size > MAX_MESSAGE {
                     return Err(DecodeError::TooLarge);
                 }
-                let Some(text) = bytes[length..].get(..size + 2) else { return Ok(None) };
-                let Some(text) = text.strip_suffix(b"\r\n") else { return Err(DecodeError::Malformed) };
+                let Some(text) = bytes[length..].get(..size + 2) else {
+                    return Ok(None);
+                };
+                let Some(text) = text.strip_suffix(b"\r\n") else {
+                    return Err(DecodeError::Malformed);
+                };
                 self.cost += size;
                 let value = match kind {
                     b'!' => error(text),
@@ -137,11 +150,14 @@ impl Decoder {
                 Ok(Some((Element::Whole(value), length + size + 2)))
             }
             b'*' | b'~' | b'%' | b'|' | b'>' => {
-                let Some(mut elements) = count(line)? else { return whole(Value::Nil) };
+                let Some(mut elements) = count(line)? else {
+                    return whole(Value::Nil);
+                };
                 if matches!(kind, b'%' | b'|') {
                     elements = elements.saturating_mul(2);
                 }
-                // The header counts too, so that an endless series of empty attributes reaches the limit.
+                // The header counts too, so that an endless series of empty attributes reaches the
+                // limit.
                 self.pay(elements.saturating_add(1).saturating_mul(ELEMENT))?;
                 let kind = match kind {
                     b'>' if self.open.is_empty() => Kind::Push,
@@ -166,14 +182,20 @@ impl Decoder {
             from = at + 1;
         }
         self.searched = bytes.len();
-        if self.cost + bytes.len() > MAX_MESSAGE { Err(DecodeError::TooLarge) } else { Ok(None) }
+        if self.cost + bytes.len() > MAX_MESSAGE {
+            Err(DecodeError::TooLarge)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Adds an element to the innermost array. Returns the message that it completes.
     fn add(&mut self, value: Value) -> Option<Message> {
         let mut value = value;
         loop {
-            let Some(open) = self.open.last_mut() else { return Some(Message::Reply(value)) };
+            let Some(open) = self.open.last_mut() else {
+                return Some(Message::Reply(value));
+            };
             open.values.push(value);
             open.lacks -= 1;
             if open.lacks > 0 {
@@ -197,7 +219,11 @@ impl Decoder {
 
     fn pay(&mut self, cost: usize) -> Result<(), DecodeError> {
         self.cost = self.cost.saturating_add(cost);
-        if self.cost > MAX_MESSAGE { Err(DecodeError::TooLarge) } else { Ok(()) }
+        if self.cost > MAX_MESSAGE {
+            Err(DecodeError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     fn paid<'a>(&mut self, text: &'a [u8]) -> Result<&'a [u8], DecodeError> {
@@ -210,16 +236,23 @@ fn error(line: &[u8]) -> Value {
 }
 
 fn number(line: &[u8]) -> Result<i64, DecodeError> {
-    std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(DecodeError::Malformed)
+    std::str::from_utf8(line)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or(DecodeError::Malformed)
 }
 
 /// Reads a length or count. `None` for −1, which means nil.
 fn count(line: &[u8]) -> Result<Option<usize>, DecodeError> {
     match number(line) {
         Ok(-1) => Ok(None),
-        Ok(count) => usize::try_from(count).map(Some).map_err(|_| DecodeError::Malformed),
+        Ok(count) => usize::try_from(count)
+            .map(Some)
+            .map_err(|_| DecodeError::Malformed),
         // The number overflows an `i64`.
-        Err(_) if !line.is_empty() && line.iter().all(u8::is_ascii_digit) => Err(DecodeError::TooLarge),
+        Err(_) if !line.is_empty() && line.iter().all(u8::is_ascii_digit) => {
+            Err(DecodeError::TooLarge)
+        }
         Err(error) => Err(error),
     }
 }
@@ -255,7 +288,10 @@ mod tests {
     fn each_kind_of_reply_is_read_in_pieces_of_any_size() {
         let replies = [
             ("+OK\r\n", text("OK")),
-            ("-ERR no, not\r\n", Value::Error(ErrorReply::new("ERR no, not"))),
+            (
+                "-ERR no, not\r\n",
+                Value::Error(ErrorReply::new("ERR no, not")),
+            ),
             (":-12\r\n", Value::Int(-12)),
             ("$5\r\na\r\nbc\r\n", text("a\r\nbc")),
             ("$0\r\n\r\n", text("")),
@@ -277,19 +313,36 @@ mod tests {
                     Value::Array(vec![]),
                 ]),
             ),
-            ("%1\r\n+a\r\n*1\r\n:1\r\n", Value::Array(vec![text("a"), Value::Array(vec![Value::Int(1)])])),
-            ("~2\r\n:1\r\n:2\r\n", Value::Array(vec![Value::Int(1), Value::Int(2)])),
+            (
+                "%1\r\n+a\r\n*1\r\n:1\r\n",
+                Value::Array(vec![text("a"), Value::Array(vec![Value::Int(1)])]),
+            ),
+            (
+                "~2\r\n:1\r\n:2\r\n",
+                Value::Array(vec![Value::Int(1), Value::Int(2)]),
+            ),
             ("|1\r\n+ttl\r\n:3\r\n:7\r\n", Value::Int(7)),
             ("|0\r\n:7\r\n", Value::Int(7)),
-            ("*2\r\n|1\r\n+ttl\r\n:3\r\n:7\r\n:8\r\n", Value::Array(vec![Value::Int(7), Value::Int(8)])),
+            (
+                "*2\r\n|1\r\n+ttl\r\n:3\r\n:7\r\n:8\r\n",
+                Value::Array(vec![Value::Int(7), Value::Int(8)]),
+            ),
         ];
         for size in [1, 2, 3, 7, 1000] {
             for (bytes, value) in &replies {
                 let read = read(bytes.as_bytes(), size);
-                assert_eq!(read, Ok(vec![Message::Reply(value.clone())]), "{bytes:?} by {size}");
+                assert_eq!(
+                    read,
+                    Ok(vec![Message::Reply(value.clone())]),
+                    "{bytes:?} by {size}"
+                );
             }
             let all: String = replies.iter().map(|(bytes, _)| *bytes).collect();
-            assert_eq!(read(all.as_bytes(), size).unwrap().len(), replies.len(), "by {size}");
+            assert_eq!(
+                read(all.as_bytes(), size).unwrap().len(),
+                replies.len(),
+                "by {size}"
+            );
         }
     }
 
@@ -297,7 +350,10 @@ mod tests {
     fn a_push_belongs_to_no_request() {
         let bytes = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n:1\r\n";
         let push = Message::Push(vec![text("message"), text("c"), text("m")]);
-        assert_eq!(read(bytes, 5), Ok(vec![push, Message::Reply(Value::Int(1))]));
+        assert_eq!(
+            read(bytes, 5),
+            Ok(vec![push, Message::Reply(Value::Int(1))])
+        );
         assert_eq!(read(b"*1\r\n>1\r\n+a\r\n", 99), Err(DecodeError::Malformed));
     }
 
@@ -310,7 +366,11 @@ mod tests {
             "%99999999999999999999999\r\n",
             "|9223372036854775807\r\n",
         ] {
-            assert_eq!(read(header.as_bytes(), 4), Err(DecodeError::TooLarge), "{header:?}");
+            assert_eq!(
+                read(header.as_bytes(), 4),
+                Err(DecodeError::TooLarge),
+                "{header:?}"
+            );
         }
         assert_eq!(read(b"$1048000\r\n", 4), Ok(vec![]));
         assert_eq!(read(b"%-5\r\n", 4), Err(DecodeError::Malformed));
@@ -319,13 +379,25 @@ mod tests {
     #[test]
     fn endless_messages_are_ended() {
         assert!(read(&[b'+'; 2 << 20], 4096).is_err(), "an endless line");
-        assert!(read(&b"+a\n".repeat(1 << 19), 4096).is_err(), "line feeds alone end no line");
-        assert!(read(&b"*1\r\n".repeat(DEPTH + 1), 4096).is_err(), "endless nesting");
+        assert!(
+            read(&b"+a\n".repeat(1 << 19), 4096).is_err(),
+            "line feeds alone end no line"
+        );
+        assert!(
+            read(&b"*1\r\n".repeat(DEPTH + 1), 4096).is_err(),
+            "endless nesting"
+        );
         assert!(read(&b"*1000\r\n".repeat(3), 4096).is_ok());
         let many = [b"*1000\r\n".as_slice(), &b"*1000\r\n".repeat(1000)].concat();
         assert!(read(&many, 4096).is_err());
-        assert!(read(&b"|1\r\n+a\r\n+b\r\n".repeat(1 << 17), 4096).is_err(), "endless attributes");
-        assert!(read(&b"|0\r\n".repeat(1 << 17), 4096).is_err(), "endless empty attributes");
+        assert!(
+            read(&b"|1\r\n+a\r\n+b\r\n".repeat(1 << 17), 4096).is_err(),
+            "endless attributes"
+        );
+        assert!(
+            read(&b"|0\r\n".repeat(1 << 17), 4096).is_err(),
+            "endless empty attributes"
+        );
     }
 
     #[test]

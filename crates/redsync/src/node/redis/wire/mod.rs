@@ -1,10 +1,11 @@
 //! One connection to a server: requests in, replies and messages out.
 //!
-//! All callers share it. A caller appends its request to one buffer. If few requests are under way, the
-//! caller writes the buffer at once. Otherwise the connection's driver writes for all callers that can run
-//! now. The driver is a task that also reads the replies, and wakes each caller.
+//! All callers share it. A caller appends its request to one buffer. If few requests are under way,
+//! the caller writes the buffer at once. Otherwise the connection's driver writes for all callers
+//! that can run now. The driver is a task that also reads the replies, and wakes each caller.
 //!
-//! Each request is either not sent, or sent once. It then has a reply, or an unknown outcome: see [`Broken`].
+//! Each request is either not sent, or sent once. It then has a reply, or an unknown outcome: see
+//! [`Broken`].
 
 mod command;
 mod decode;
@@ -89,8 +90,8 @@ struct Outgoing {
 pub(crate) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 
 impl Wire {
-    /// A connection over `transport`, and its driver. The connection works while the driver runs, and breaks
-    /// when it is dropped.
+    /// A connection over `transport`, and its driver. The connection works while the driver runs,
+    /// and breaks when it is dropped.
     pub(crate) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
         let stream = Outgoing {
             transport: Some(transport),
@@ -100,7 +101,10 @@ impl Wire {
             is_blocked: false,
             failure: None,
         };
-        let wire = Arc::new(Self { state: Mutex::default(), stream: Mutex::new(stream) });
+        let wire = Arc::new(Self {
+            state: Mutex::default(),
+            stream: Mutex::new(stream),
+        });
         let driver = Driver {
             wire: Arc::clone(&wire),
             decoder: Decoder::default(),
@@ -113,8 +117,8 @@ impl Wire {
         (wire, driver)
     }
 
-    /// Makes the client itself refuse commands without a key, because the proxy would close the connection at
-    /// them.
+    /// Makes the client itself refuse commands without a key, because the proxy would close the
+    /// connection at them.
     pub(crate) fn refuse_commands_without_keys(&self) {
         self.state.lock().needs_keys = true;
     }
@@ -131,7 +135,10 @@ impl Wire {
     }
 
     /// Sends requests, with no other one in between.
-    pub(crate) fn send_all<const N: usize>(self: &Arc<Self>, commands: [&Command; N]) -> [Pending; N] {
+    pub(crate) fn send_all<const N: usize>(
+        self: &Arc<Self>,
+        commands: [&Command; N],
+    ) -> [Pending; N] {
         let mut state = self.state.lock();
         if let Some(broken) = &state.broken {
             return commands.map(|_| Pending(PendingState::Broken(broken.clone())));
@@ -144,12 +151,12 @@ impl Wire {
         slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
     }
 
-    /// Sends a request about the lock `name` in a batch: one call of a script for many callers. `None` if so
-    /// few requests are in flight that a single one is faster.
+    /// Sends a request about the lock `name` in a batch: one call of a script for many callers.
+    /// `None` if so few requests are in flight that a single one is faster.
     ///
-    /// `join` appends the request to the common keys and arguments. `new` begins the call, by the script's
-    /// source if the server has lost the script. A reply of nil means that the request must be sent
-    /// individually.
+    /// `join` appends the request to the common keys and arguments. `new` begins the call, by the
+    /// script's source if the server has lost the script. A reply of nil means that the request
+    /// must be sent individually.
     pub(crate) fn send_in_batch(
         self: &Arc<Self>,
         name: &str,
@@ -183,10 +190,13 @@ impl Wire {
         let Some(driver) = driver else { return };
         let is_written = !is_driver_due
             && self.stream.try_lock().is_some_and(|mut stream| {
-                // Unconstrained, or tokio would defer the write once the caller's task has used up its
-                // cooperative budget.
-                let flushing = pin!(unconstrained(poll_fn(|context| self.flush(&mut stream, context))));
-                // With the driver's waker, because the driver finishes the write if the socket is full.
+                // Unconstrained, or tokio would defer the write once the caller's task has used up
+                // its cooperative budget.
+                let flushing = pin!(unconstrained(poll_fn(
+                    |context| self.flush(&mut stream, context)
+                )));
+                // With the driver's waker, because the driver finishes the write if the socket is
+                // full.
                 _ = flushing.poll(&mut Context::from_waker(&driver));
                 stream.failure.is_none()
             });
@@ -199,18 +209,25 @@ impl Wire {
     fn flush(&self, stream: &mut Outgoing, context: &mut Context<'_>) -> Poll<()> {
         stream.is_blocked = true;
         while stream.failure.is_none() {
-            let Some(transport) = &mut stream.transport else { break };
+            let Some(transport) = &mut stream.transport else {
+                break;
+            };
             if stream.done == stream.bytes.len() {
                 stream.bytes.clear();
                 stream.done = 0;
-                stream.bytes = self.state.lock().requests.take_unwritten(std::mem::take(&mut stream.bytes));
+                stream.bytes = self
+                    .state
+                    .lock()
+                    .requests
+                    .take_unwritten(std::mem::take(&mut stream.bytes));
                 if stream.bytes.is_empty() {
                     stream.failure = ready!(Pin::new(transport).poll_flush(context)).err();
                     break;
                 }
             }
             let next = stream.bytes.len().min(stream.done + RECORD);
-            match ready!(Pin::new(transport).poll_write(context, &stream.bytes[stream.done..next])) {
+            match ready!(Pin::new(transport).poll_write(context, &stream.bytes[stream.done..next]))
+            {
                 Ok(0) => stream.failure = Some(io::ErrorKind::WriteZero.into()),
                 Ok(more) => {
                     stream.done += more;
@@ -231,7 +248,10 @@ impl Wire {
             stream.written
         };
         let mut state = self.state.lock();
-        let broken = Broken { is_sent: false, cause: Arc::new(cause) };
+        let broken = Broken {
+            is_sent: false,
+            cause: Arc::new(cause),
+        };
         let broken = state.broken.get_or_insert(broken).clone();
         state.requests.fail(written, &broken, woken);
     }
@@ -252,12 +272,16 @@ impl Future for Pending {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = match &self.0 {
-            PendingState::Slot(wire, slot) => ready!(wire.state.lock().requests.poll(*slot, context.waker())),
-            PendingState::Broken(broken) => Err(broken.clone()),
-            PendingState::Refused => {
-                Ok(Value::Error(ErrorReply::new(format!("{KEYLESS} it passes on only commands with a key"))))
+            PendingState::Slot(wire, slot) => {
+                ready!(wire.state.lock().requests.poll(*slot, context.waker()))
             }
-            PendingState::Taken => unreachable!("a future is not polled any more after it has completed"),
+            PendingState::Broken(broken) => Err(broken.clone()),
+            PendingState::Refused => Ok(Value::Error(ErrorReply::new(format!(
+                "{KEYLESS} it passes on only commands with a key"
+            )))),
+            PendingState::Taken => {
+                unreachable!("a future is not polled any more after it has completed")
+            }
         };
         self.0 = PendingState::Taken;
         Poll::Ready(reply)
@@ -267,14 +291,16 @@ impl Future for Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         if let PendingState::Slot(wire, slot) = &self.0 {
-            // The waker is dropped outside the lock, because it may own a task with further requests.
+            // The waker is dropped outside the lock, because it may own a task with further
+            // requests.
             let waker = wire.state.lock().requests.abandon(*slot);
             drop(waker);
         }
     }
 }
 
-/// Reads the replies, and writes what callers have left to it. Completes when the connection has broken.
+/// Reads the replies, and writes what callers have left to it. Completes when the connection has
+/// broken.
 pub(crate) struct Driver {
     wire: Arc<Wire>,
     decoder: Decoder,
@@ -292,7 +318,9 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        let broken = this.work(context).map(|cause| this.wire.close(cause, &mut this.woken));
+        let broken = this
+            .work(context)
+            .map(|cause| this.wire.close(cause, &mut this.woken));
         this.woken.drain(..).for_each(Waker::wake);
         broken
     }
@@ -305,7 +333,8 @@ impl Driver {
         self
     }
 
-    /// Reads and writes as much as it can. Completes with the reason when the connection has broken.
+    /// Reads and writes as much as it can. Completes with the reason when the connection has
+    /// broken.
     fn work(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let (is_early, has_unwritten) = {
             let mut state = self.wire.state.lock();
@@ -313,7 +342,10 @@ impl Driver {
                 Some(waker) => waker.clone_from(context.waker()),
                 None => state.driver = Some(context.waker().clone()),
             }
-            (std::mem::take(&mut state.flush) == Flush::AfterOthers, state.requests.unwritten() > 0)
+            (
+                std::mem::take(&mut state.flush) == Flush::AfterOthers,
+                state.requests.unwritten() > 0,
+            )
         };
         if is_early {
             // Yields, so that runnable callers add their requests before the next poll writes them.
@@ -408,7 +440,8 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.wire.close(io::Error::other("its runtime has ended"), &mut self.woken);
+        self.wire
+            .close(io::Error::other("its runtime has ended"), &mut self.woken);
         self.woken.drain(..).for_each(Waker::wake);
     }
 }
@@ -419,8 +452,8 @@ const FEW_CALLERS: usize = 4;
 /// Once this many requests are unwritten, the caller writes them, so that the server does not idle.
 const CHUNK: usize = 32;
 
-/// The largest single write: one TLS record. If a write spanned several and a later one failed, TLS would not
-/// report that the earlier ones were sent.
+/// The largest single write: one TLS record. If a write spanned several and a later one failed, TLS
+/// would not report that the earlier ones were sent.
 const RECORD: usize = 1 << 14;
 
 /// The size of the buffer for replies, unless one is longer.

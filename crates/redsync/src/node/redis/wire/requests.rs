@@ -1,9 +1,9 @@
 //! The requests of one connection, from the first byte to the reply.
 //!
-//! Requests are written in the order in which callers make them, and the server replies in that order. So a
-//! queue identifies the recipient of the next reply. A batch is one call of a script for several requests; it
-//! stays open until the next write. Only a `SET` of a lock that is not in the batch may overtake it. Any
-//! other request closes the batch first.
+//! Requests are written in the order in which callers make them, and the server replies in that
+//! order. So a queue identifies the recipient of the next reply. A batch is one call of a script
+//! for several requests; it stays open until the next write. Only a `SET` of a lock that is not in
+//! the batch may overtake it. Any other request closes the batch first.
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
@@ -73,7 +73,10 @@ impl Requests {
         let mut parts = command.parts();
         let verb = parts.next();
         if let Some(batch) = &self.batch
-            && (verb != Some(b"SET") || parts.next().is_some_and(|name| batch.names.contains(&digest(name))))
+            && (verb != Some(b"SET")
+                || parts
+                    .next()
+                    .is_some_and(|name| batch.names.contains(&digest(name))))
         {
             self.close_batch();
         }
@@ -89,15 +92,20 @@ impl Requests {
         slot
     }
 
-    /// Adds a request about the lock `name` to the open batch. `join` appends it to the common keys and
-    /// arguments. `new` begins the call, by the script's source if the server has lost the script.
+    /// Adds a request about the lock `name` to the open batch. `join` appends it to the common keys
+    /// and arguments. `new` begins the call, by the script's source if the server has lost the
+    /// script.
     pub(super) fn add_to_batch(
         &mut self,
         name: &str,
         new: impl FnOnce(bool) -> Command,
         join: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> u32 {
-        if self.batch.as_ref().is_some_and(|batch| batch.slots.len() >= MAX_BATCH) {
+        if self
+            .batch
+            .as_ref()
+            .is_some_and(|batch| batch.slots.len() >= MAX_BATCH)
+        {
             self.close_batch();
         }
         let slot = self.slot();
@@ -115,7 +123,10 @@ impl Requests {
     fn close_batch(&mut self) {
         if let Some(Batch { head, slots, .. }) = self.batch.take() {
             let (mut keys, mut arguments) = take(&mut self.call);
-            self.append(|out| head.write_call(&mut keys, &mut arguments, out), Recipient::Batch(slots));
+            self.append(
+                |out| head.write_call(&mut keys, &mut arguments, out),
+                Recipient::Batch(slots),
+            );
             self.call = (keys, arguments);
         }
     }
@@ -124,7 +135,10 @@ impl Requests {
         let before = self.out.len();
         write(&mut self.out);
         self.added += (self.out.len() - before) as u64;
-        self.expected.push_back(Expected { recipient, end: self.added });
+        self.expected.push_back(Expected {
+            recipient,
+            end: self.added,
+        });
     }
 
     /// How many requests have no reply yet.
@@ -145,25 +159,32 @@ impl Requests {
 
     /// True if an array with these `parts` belongs to a subscription, and is no reply.
     ///
-    /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays nevertheless.
-    /// If one counted as a reply, each later caller would get the reply to another request. No reply to this
-    /// library begins with one of these words and a second text.
+    /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays
+    /// nevertheless. If one counted as a reply, each later caller would get the reply to another
+    /// request. No reply to this library begins with one of these words and a second text.
     pub(super) fn is_push(&self, parts: &[Value]) -> bool {
-        let [Value::Text(kind), Value::Text(_), ..] = parts else { return false };
-        self.has_subscribed && [b"message".as_slice(), b"subscribe"].iter().any(|word| kind.ends_with(word))
+        let [Value::Text(kind), Value::Text(_), ..] = parts else {
+            return false;
+        };
+        self.has_subscribed
+            && [b"message".as_slice(), b"subscribe"]
+                .iter()
+                .any(|word| kind.ends_with(word))
     }
 
     /// Gives a reply to the caller of the oldest request. False if there is none.
     pub(super) fn answer(&mut self, value: Value, woken: &mut Vec<Waker>) -> bool {
-        let Some(Expected { recipient, .. }) = self.expected.pop_front() else { return false };
+        let Some(Expected { recipient, .. }) = self.expected.pop_front() else {
+            return false;
+        };
         match recipient {
             Recipient::One(slot) | Recipient::Subscriber(slot) => self.fill(slot, Ok(value), woken),
             Recipient::Batch(slots) => {
                 if matches!(&value, Value::Error(error) if error.code() == "NOSCRIPT") {
                     self.has_lost_script = true;
                 }
-                // Any reply but an array means that the server has refused the whole call and done nothing.
-                // Each caller then gets nil, and sends its request individually.
+                // Any reply but an array means that the server has refused the whole call and done
+                // nothing. Each caller then gets nil, and sends its request individually.
                 let mut parts = match value {
                     Value::Array(parts) if parts.len() == slots.len() => parts.into_iter(),
                     _ => Vec::new().into_iter(),
@@ -176,25 +197,38 @@ impl Requests {
         true
     }
 
-    /// Treats the confirmation of a subscription as the reply to the oldest request. Ignored if that request
-    /// is no subscription.
+    /// Treats the confirmation of a subscription as the reply to the oldest request. Ignored if
+    /// that request is no subscription.
     pub(super) fn confirm_subscription(&mut self, woken: &mut Vec<Waker>) {
-        if matches!(self.expected.front(), Some(Expected { recipient: Recipient::Subscriber(_), .. })) {
+        if matches!(
+            self.expected.front(),
+            Some(Expected {
+                recipient: Recipient::Subscriber(_),
+                ..
+            })
+        ) {
             self.answer(Value::Int(1), woken);
         }
     }
 
-    /// Fails all requests. Those that end after the first `written` bytes never reached the server as a
-    /// whole, so it has not applied them.
+    /// Fails all requests. Those that end after the first `written` bytes never reached the server
+    /// as a whole, so it has not applied them.
     pub(super) fn fail(&mut self, written: u64, broken: &Broken, woken: &mut Vec<Waker>) {
         self.close_batch();
         self.out.clear();
         for Expected { recipient, end } in take(&mut self.expected) {
-            let broken = Broken { is_sent: end <= written, ..broken.clone() };
+            let broken = Broken {
+                is_sent: end <= written,
+                ..broken.clone()
+            };
             match recipient {
-                Recipient::One(slot) | Recipient::Subscriber(slot) => self.fill(slot, Err(broken), woken),
+                Recipient::One(slot) | Recipient::Subscriber(slot) => {
+                    self.fill(slot, Err(broken), woken)
+                }
                 Recipient::Batch(slots) => {
-                    slots.into_iter().for_each(|slot| self.fill(slot, Err(broken.clone()), woken));
+                    slots
+                        .into_iter()
+                        .for_each(|slot| self.fill(slot, Err(broken.clone()), woken));
                 }
             }
         }
@@ -224,7 +258,8 @@ impl Requests {
         }
     }
 
-    /// Returns the reply in `slot`, and frees the slot. If there is none yet, `waker` is woken when it comes.
+    /// Returns the reply in `slot`, and frees the slot. If there is none yet, `waker` is woken when
+    /// it comes.
     pub(super) fn poll(&mut self, slot: u32, waker: &Waker) -> Poll<Result<Value, Broken>> {
         let present = &mut self.slots[slot as usize];
         if let Slot::Waiting(known) = present {
@@ -263,9 +298,11 @@ impl Requests {
 
 /// A cheap hash of a lock's name. A collision only closes a batch early.
 fn digest(name: &[u8]) -> u64 {
-    name.iter().fold(0, |digest: u64, byte| digest.wrapping_mul(31).wrapping_add(u64::from(*byte)))
+    name.iter().fold(0, |digest: u64, byte| {
+        digest.wrapping_mul(31).wrapping_add(u64::from(*byte))
+    })
 }
 
-/// The largest batch. With larger ones, client and server would wait for each other instead of working in
-/// parallel.
+/// The largest batch. With larger ones, client and server would wait for each other instead of
+/// working in parallel.
 const MAX_BATCH: usize = 32;

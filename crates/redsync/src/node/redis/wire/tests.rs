@@ -23,9 +23,18 @@ impl Server {
     fn start(room: usize) -> (Arc<Wire>, Self) {
         let (client, stream) = duplex(room);
         let (pushed, pushes) = mpsc::channel();
-        let (wire, driver) =
-            Wire::new(Box::new(client), Box::new(move |push| _ = pushed.send(push.to_vec())));
-        (wire, Self { stream, pushes, driver: tokio::spawn(driver) })
+        let (wire, driver) = Wire::new(
+            Box::new(client),
+            Box::new(move |push| _ = pushed.send(push.to_vec())),
+        );
+        (
+            wire,
+            Self {
+                stream,
+                pushes,
+                driver: tokio::spawn(driver),
+            },
+        )
     }
 
     /// Returns the names of the next commands, and their first arguments.
@@ -62,14 +71,22 @@ fn text(text: &str) -> Value {
 #[tokio::test]
 async fn replies_reach_their_callers_in_any_order_and_pushes_reach_none() {
     let (wire, mut server) = Server::start(4096);
-    let (first, second) = (wire.send(&command("GET", &["a"])), wire.send(&command("GET", &["b"])));
+    let (first, second) = (
+        wire.send(&command("GET", &["a"])),
+        wire.send(&command("GET", &["b"])),
+    );
     let subscribed = wire.send(&command("SUBSCRIBE", &["c"]));
     assert_eq!(server.read(3).await, ["GET a", "GET b", "SUBSCRIBE c"]);
-    server.say("$1\r\n1\r\n>2\r\n+message\r\n+m\r\n$1\r\n2\r\n>3\r\n+subscribe\r\n+c\r\n:1\r\n").await;
+    server
+        .say("$1\r\n1\r\n>2\r\n+message\r\n+m\r\n$1\r\n2\r\n>3\r\n+subscribe\r\n+c\r\n:1\r\n")
+        .await;
     assert_eq!(subscribed.await.unwrap(), Value::Int(1));
     assert_eq!(second.await.unwrap(), text("2"));
     assert_eq!(first.await.unwrap(), text("1"));
-    assert_eq!(server.pushes.try_iter().collect::<Vec<_>>(), [[text("message"), text("m")]]);
+    assert_eq!(
+        server.pushes.try_iter().collect::<Vec<_>>(),
+        [[text("message"), text("m")]]
+    );
 }
 
 #[tokio::test]
@@ -77,7 +94,9 @@ async fn an_unasked_confirmation_answers_no_other_request() {
     let (wire, mut server) = Server::start(4096);
     let reply = wire.send(&command("GET", &["a"]));
     server.read(1).await;
-    server.say(">3\r\n+subscribe\r\n+c\r\n:1\r\n$1\r\n1\r\n").await;
+    server
+        .say(">3\r\n+subscribe\r\n+c\r\n:1\r\n$1\r\n1\r\n")
+        .await;
     assert_eq!(reply.await.unwrap(), text("1"));
 }
 
@@ -104,7 +123,13 @@ async fn a_request_that_did_not_leave_as_a_whole_was_not_sent() {
     assert!(whole.await.unwrap_err().is_sent);
     assert!(!partial.await.unwrap_err().is_sent);
     server.driver.await.unwrap();
-    assert!(!wire.send(&command("GET", &["c"])).await.unwrap_err().is_sent);
+    assert!(
+        !wire
+            .send(&command("GET", &["c"]))
+            .await
+            .unwrap_err()
+            .is_sent
+    );
 }
 
 #[tokio::test]
@@ -123,10 +148,13 @@ fn begin(needs_source: bool) -> Command {
 #[tokio::test]
 async fn requests_about_one_lock_keep_their_order_and_others_may_overtake_a_batch() {
     let (wire, mut server) = Server::start(4096);
-    let alone: Vec<_> = (0..FEW_CALLERS).map(|_| wire.send(&command("PING", &[]))).collect();
+    let alone: Vec<_> = (0..FEW_CALLERS)
+        .map(|_| wire.send(&command("PING", &[])))
+        .collect();
     server.read(FEW_CALLERS).await;
     let batch = |name: &'static str| {
-        wire.send_in_batch(name, begin, |keys, arguments| (keys.arg(name), arguments)).unwrap()
+        wire.send_in_batch(name, begin, |keys, arguments| (keys.arg(name), arguments))
+            .unwrap()
     };
     let (first, second) = (batch("a"), batch("b"));
     let other = wire.send(&command("SET", &["c"]));
@@ -134,8 +162,14 @@ async fn requests_about_one_lock_keep_their_order_and_others_may_overtake_a_batc
     assert_eq!(server.read(3).await, ["SET c", "EVALSHA batch", "SET b"]);
     server.say(&"+PONG\r\n".repeat(FEW_CALLERS)).await;
     server.say("+c\r\n*2\r\n:1\r\n$-1\r\n+b\r\n").await;
-    assert_eq!((first.await.unwrap(), second.await.unwrap()), (Value::Int(1), Value::Nil));
-    assert_eq!((other.await.unwrap(), same.await.unwrap()), (text("c"), text("b")));
+    assert_eq!(
+        (first.await.unwrap(), second.await.unwrap()),
+        (Value::Int(1), Value::Nil)
+    );
+    assert_eq!(
+        (other.await.unwrap(), same.await.unwrap()),
+        (text("c"), text("b"))
+    );
     assert_eq!(alone.len(), FEW_CALLERS);
 }
 
@@ -146,9 +180,13 @@ async fn a_server_that_has_lost_the_script_gets_its_source() {
         ("EVALSHA batch", "-NOSCRIPT it is gone\r\n", Value::Nil),
         ("EVAL batch", "*1\r\n:1\r\n", Value::Int(1)),
     ] {
-        let _alone: Vec<_> = (0..FEW_CALLERS).map(|_| wire.send(&command("PING", &[]))).collect();
+        let _alone: Vec<_> = (0..FEW_CALLERS)
+            .map(|_| wire.send(&command("PING", &[])))
+            .collect();
         server.read(FEW_CALLERS).await;
-        let batch = wire.send_in_batch("a", begin, |keys, arguments| (keys.arg("a"), arguments)).unwrap();
+        let batch = wire
+            .send_in_batch("a", begin, |keys, arguments| (keys.arg("a"), arguments))
+            .unwrap();
         assert_eq!(server.read(1).await, [sent]);
         server.say(&("+PONG\r\n".repeat(FEW_CALLERS) + reply)).await;
         assert_eq!(batch.await.unwrap(), expected);
@@ -158,18 +196,24 @@ async fn a_server_that_has_lost_the_script_gets_its_source() {
 #[tokio::test]
 async fn requests_that_leave_as_one_need_no_other_request_to_leave() {
     let (wire, mut server) = Server::start(4096);
-    let _alone: Vec<_> = (0..FEW_CALLERS).map(|_| wire.send(&command("PING", &[]))).collect();
+    let _alone: Vec<_> = (0..FEW_CALLERS)
+        .map(|_| wire.send(&command("PING", &[])))
+        .collect();
     server.read(FEW_CALLERS).await;
     let _last = wire.send_all([&command("ASKING", &[]), &command("GET", &["a"])]);
     let read = tokio::time::timeout(Duration::from_secs(5), server.read(2)).await;
     assert_eq!(read.expect("the driver writes them"), ["ASKING", "GET a"]);
 }
 
-/// Tokio makes a task that has used up its cooperative budget yield before it uses a socket. Its requests
-/// must not wait for that.
+/// Tokio makes a task that has used up its cooperative budget yield before it uses a socket. Its
+/// requests must not wait for that.
 #[test]
 fn a_request_leaves_although_its_caller_s_runtime_stands_still() {
-    let driving = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let driving = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let (wire, mut server) = driving.block_on(async { Server::start(4096) });
     let (left, has_left) = mpsc::channel();
     driving.spawn(async move {
@@ -181,14 +225,19 @@ fn a_request_leaves_although_its_caller_s_runtime_stands_still() {
     // The driver runs before the second request, and knows its own task.
     let first = wire.send(&command("GET", &["a"]));
     has_left.recv_timeout(Duration::from_secs(5)).unwrap();
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-        while tokio::task::coop::has_budget_remaining() {
-            tokio::task::coop::consume_budget().await;
-        }
-        let _second = wire.send(&command("GET", &["b"]));
-        // Blocks the runtime.
-        has_left.recv_timeout(Duration::from_secs(5)).expect("the request leaves");
-    });
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap()
+        .block_on(async {
+            while tokio::task::coop::has_budget_remaining() {
+                tokio::task::coop::consume_budget().await;
+            }
+            let _second = wire.send(&command("GET", &["b"]));
+            // Blocks the runtime.
+            has_left
+                .recv_timeout(Duration::from_secs(5))
+                .expect("the request leaves");
+        });
     drop(first);
 }
 
@@ -217,23 +266,38 @@ fn a_caller_that_goes_may_take_another_one_with_it() {
     let (gone, are_gone) = mpsc::channel();
     std::thread::spawn(move || {
         let (wire, _driver) = Wire::new(Box::new(duplex(64).0), Box::new(|_| ()));
-        let (mut first, second) = (wire.send(&command("GET", &["a"])), wire.send(&command("GET", &["b"])));
-        let waker = Waker::from(Arc::new(Task { _request: Mutex::new(second) }));
-        assert!(Pin::new(&mut first).poll(&mut Context::from_waker(&waker)).is_pending());
+        let (mut first, second) = (
+            wire.send(&command("GET", &["a"])),
+            wire.send(&command("GET", &["b"])),
+        );
+        let waker = Waker::from(Arc::new(Task {
+            _request: Mutex::new(second),
+        }));
+        assert!(
+            Pin::new(&mut first)
+                .poll(&mut Context::from_waker(&waker))
+                .is_pending()
+        );
         drop(waker);
         drop(first);
         _ = gone.send(());
     });
-    are_gone.recv_timeout(Duration::from_secs(5)).expect("it does not wait for itself");
+    are_gone
+        .recv_timeout(Duration::from_secs(5))
+        .expect("it does not wait for itself");
 }
 
-/// SAFETY RULE: the client knows of each request whether the server can have applied it. TLS sends records,
-/// and reports a failure even if earlier records were sent.
+/// SAFETY RULE: the client knows of each request whether the server can have applied it. TLS sends
+/// records, and reports a failure even if earlier records were sent.
 #[tokio::test]
 async fn a_request_that_left_before_a_failure_in_the_same_write_was_sent() {
     struct Records(usize);
     impl AsyncRead for Records {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
             Poll::Pending
         }
     }
@@ -245,7 +309,11 @@ async fn a_request_that_left_before_a_failure_in_the_same_write_was_sent() {
         ) -> Poll<io::Result<usize>> {
             self.0 += bytes.len().div_ceil(1 << 14);
             // The second record does not leave.
-            Poll::Ready(if self.0 > 1 { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(bytes.len()) })
+            Poll::Ready(if self.0 > 1 {
+                Err(io::ErrorKind::BrokenPipe.into())
+            } else {
+                Ok(bytes.len())
+            })
         }
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))

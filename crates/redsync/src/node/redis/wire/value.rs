@@ -7,8 +7,8 @@ use super::decode::DecodeError;
 
 /// A value in a reply.
 ///
-/// RESP3 has more types than RESP2. Here, they are what RESP2 would send: a map is an array with each key
-/// before its value, a boolean is 0 or 1, and other numbers and texts are text.
+/// RESP3 has more types than RESP2. Here, they are what RESP2 would send: a map is an array with
+/// each key before its value, a boolean is 0 or 1, and other numbers and texts are text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
     Nil,
@@ -18,8 +18,8 @@ pub(crate) enum Value {
     Error(ErrorReply),
 }
 
-/// The code of an error that the client generates itself: it does not send a command without a key to a proxy
-/// that would close the connection at it.
+/// The code of an error that the client generates itself: it does not send a command without a key
+/// to a proxy that would close the connection at it.
 pub(crate) const KEYLESS: &str = "KEYLESS";
 
 /// An error reply: a code in one word, and details for people.

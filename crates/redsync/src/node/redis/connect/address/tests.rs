@@ -8,32 +8,72 @@ fn meaning(text: &str) -> Result<String, String> {
     let text = &*url::read(text).map_err(|error| error.to_string())?;
     let way = |endpoint: &Endpoint| match endpoint {
         Endpoint::Unix(path) => path.display().to_string(),
-        _ => format!("{:?} {} {}", endpoint.host_and_port(), endpoint.has_tls(), endpoint.is_verified()),
+        _ => format!(
+            "{:?} {} {}",
+            endpoint.host_and_port(),
+            endpoint.has_tls(),
+            endpoint.is_verified()
+        ),
     };
     let ways = |endpoints: &[Endpoint]| endpoints.iter().map(way).collect::<Vec<_>>().join(",");
     let who = |login: &Login| {
-        let Login { user, password, password_file, database, is_resp2, .. } = login;
+        let Login {
+            user,
+            password,
+            password_file,
+            database,
+            is_resp2,
+            ..
+        } = login;
         format!("{user:?} {password:?} {password_file:?} db{database} resp2={is_resp2}")
     };
     if let Some(members) = cluster(text).map_err(|error| error.to_string())? {
-        let Members { seeds, login, label, failover, replicas, .. } = members;
-        return Ok(format!("{label} {} {} {failover:?} {replicas}", ways(&seeds), who(&login)));
+        let Members {
+            seeds,
+            login,
+            label,
+            failover,
+            replicas,
+            ..
+        } = members;
+        return Ok(format!(
+            "{label} {} {} {failover:?} {replicas}",
+            ways(&seeds),
+            who(&login)
+        ));
     }
-    let Address { target, login, label, failover, replicas, .. } =
-        parse(text).map_err(|error| error.to_string())?;
+    let Address {
+        target,
+        login,
+        label,
+        failover,
+        replicas,
+        ..
+    } = parse(text).map_err(|error| error.to_string())?;
     let target = match target {
         Target::Server(endpoint) => way(&endpoint),
         Target::SentinelPrimary(watched) => {
-            format!("{} {} {}", ways(&watched.sentinels), watched.primary, who(&watched.login))
+            format!(
+                "{} {} {}",
+                ways(&watched.sentinels),
+                watched.primary,
+                who(&watched.login)
+            )
         }
     };
-    Ok(format!("{label} {target} {} {failover:?} {replicas}", who(&login)))
+    Ok(format!(
+        "{label} {target} {} {failover:?} {replicas}",
+        who(&login)
+    ))
 }
 
 #[test]
 fn each_part_of_a_url_reaches_the_client() {
     for (url, part) in [
-        ("redis://h", r#"redis://h Some(("h", 6379)) false true None None None db0 resp2=false Never 0"#),
+        (
+            "redis://h",
+            r#"redis://h Some(("h", 6379)) false true None None None db0 resp2=false Never 0"#,
+        ),
         (
             "valkey://a%40b:p%3A+@[::1]:7000/2",
             r#"Some(("::1", 7000)) false true Some("a@b") Some("p:+") None db2"#,
@@ -42,19 +82,34 @@ fn each_part_of_a_url_reaches_the_client() {
         ("redis://h?password=a+b%2B", r#"None Some("a b+")"#),
         ("redis://ann:@h", r#"Some("ann") Some("") None"#),
         ("redis://default@h", r#"Some("default") None None"#),
-        ("redis://ann@h?password_file=/no/such", r#"Some("ann") None Some("/no/such")"#),
+        (
+            "redis://ann@h?password_file=/no/such",
+            r#"Some("ann") None Some("/no/such")"#,
+        ),
         ("redis://h?protocol=2", "resp2=true"),
         ("rediss://h?tls=insecure", "6379)) true false"),
-        ("redis+unix:///a%20b?db=2&failover=3s", "/a b None None None db2 resp2=false Possible(Some(3s))"),
-        ("redis+cluster://a,b:1?replicas=2", r#"6379)) false true,Some(("b", 1))"#),
+        (
+            "redis+unix:///a%20b?db=2&failover=3s",
+            "/a b None None None db2 resp2=false Possible(Some(3s))",
+        ),
+        (
+            "redis+cluster://a,b:1?replicas=2",
+            r#"6379)) false true,Some(("b", 1))"#,
+        ),
         ("redis://h?failover=true", "Possible(None)"),
         ("redis://h?failover=1", "Possible(None)"),
         ("redis://h?failover=false", "Off"),
         ("redis://h?failover=0", "Off"),
         ("redis+cluster://a?failover=off", "Off"),
-        ("redis+sentinel://a/7", r#"26379)) false true 7 None None None db0 resp2=false None None None db0"#),
+        (
+            "redis+sentinel://a/7",
+            r#"26379)) false true 7 None None None db0 resp2=false None None None db0"#,
+        ),
         ("redis+sentinel://a/m", "Possible(None)"),
-        ("redis+sentinel://:p@a/m?sentinel_password=a#b@c", r#"m None Some("a#b@c")"#),
+        (
+            "redis+sentinel://:p@a/m?sentinel_password=a#b@c",
+            r#"m None Some("a#b@c")"#,
+        ),
         (
             "redis+sentinel://:p@a/m/2?sentinel_user=s&sentinel_password_file=/f&protocol=2",
             r#"m Some("s") None Some("/f") db0 resp2=true None Some("p") None db2 resp2=true"#,
@@ -114,18 +169,45 @@ fn the_forms_of_other_clients_mean_the_same_as_ours() {
 #[test]
 fn a_refusal_names_the_cause_and_what_to_write() {
     for (url, said) in [
-        ("redis://hunter2@h?username=ann", "may be a password or a user"),
+        (
+            "redis://hunter2@h?username=ann",
+            "may be a password or a user",
+        ),
         ("redis://h/1?db=2", "db and its path contradict each other"),
-        ("redis://h?db=1&database=2", "db and database contradict each other"),
+        (
+            "redis://h?db=1&database=2",
+            "db and database contradict each other",
+        ),
         ("redis://h?db=1&db=2", "it gives db two values"),
-        ("redis://ann:p@h?username=bob", "username and the user before its @ contradict"),
-        ("redis://:hunter2@h?password=p", "password and the password before its @ contradict"),
-        ("redis://:hunter2@h?password_file=/f", "and password_file contradict"),
-        ("redis+sentinel://h/m?sentinel_password=hunter2&sentinel_password_file=/f", "contradict"),
-        ("redis+sentinel://h/m?master_name=n", "master_name and its path contradict"),
+        (
+            "redis://ann:p@h?username=bob",
+            "username and the user before its @ contradict",
+        ),
+        (
+            "redis://:hunter2@h?password=p",
+            "password and the password before its @ contradict",
+        ),
+        (
+            "redis://:hunter2@h?password_file=/f",
+            "and password_file contradict",
+        ),
+        (
+            "redis+sentinel://h/m?sentinel_password=hunter2&sentinel_password_file=/f",
+            "contradict",
+        ),
+        (
+            "redis+sentinel://h/m?master_name=n",
+            "master_name and its path contradict",
+        ),
         ("rediss://h?ssl=false", "its scheme and ssl contradict"),
-        ("rediss://h?ssl_cert_reqs=required#insecure", "#insecure and ssl_cert_reqs contradict"),
-        ("rediss://h?skip_verify=true&ssl_ca_certs=/f", "with skip_verify, no certificate is checked"),
+        (
+            "rediss://h?ssl_cert_reqs=required#insecure",
+            "#insecure and ssl_cert_reqs contradict",
+        ),
+        (
+            "rediss://h?skip_verify=true&ssl_ca_certs=/f",
+            "with skip_verify, no certificate is checked",
+        ),
         (
             "redis://h?ssl_cert_reqs=none",
             "ssl_cert_reqs is for TLS, which redis:// does not use; write rediss://",
@@ -133,34 +215,73 @@ fn a_refusal_names_the_cause_and_what_to_write() {
         ("redis+cluster://h?ca=/f", "write rediss+cluster://"),
         ("redis://h/#insecure", "write rediss://"),
         ("unix:///s?ssl=true", "a unix socket has no TLS; remove ssl"),
-        ("rediss://h?verifyPeer=CA", "verifyPeer must ask for the whole check"),
-        ("rediss://h?ssl_check_hostname=false", "remove ssl_check_hostname"),
-        ("rediss://h?skip_verify=hunter2", "skip_verify must be true or false"),
-        ("rediss://h?ssl_password=hunter2", "no parameter ssl_password; decrypt the key"),
+        (
+            "rediss://h?verifyPeer=CA",
+            "verifyPeer must ask for the whole check",
+        ),
+        (
+            "rediss://h?ssl_check_hostname=false",
+            "remove ssl_check_hostname",
+        ),
+        (
+            "rediss://h?skip_verify=hunter2",
+            "skip_verify must be true or false",
+        ),
+        (
+            "rediss://h?ssl_password=hunter2",
+            "no parameter ssl_password; decrypt the key",
+        ),
         ("rediss://h?ssl_ca_path=/d", "ca=FILE"),
         ("redis://h?protocol=4", "protocol must be 2 or 3"),
         ("redis://h?db=", "db must be a database number"),
         ("redis://h?password_file=", "password_file must name a file"),
-        ("redis://h?keyPrefix=a:", "no parameter keyPrefix; remove it, and begin each lock's name"),
+        (
+            "redis://h?keyPrefix=a:",
+            "no parameter keyPrefix; remove it, and begin each lock's name",
+        ),
         ("redis://h?redis_cluster=1", "redis+cluster://HOST,HOST"),
         ("redis://h?addr=b:1", "addr names a second server"),
-        ("redis://h?master_name=m", "master_name is for sentinels; write redis+sentinel://"),
-        ("redis://h?sentinel_password=hunter2", "sentinel_password is for sentinels"),
+        (
+            "redis://h?master_name=m",
+            "master_name is for sentinels; write redis+sentinel://",
+        ),
+        (
+            "redis://h?sentinel_password=hunter2",
+            "sentinel_password is for sentinels",
+        ),
         ("redis-sentinel://h/0", "names no primary"),
         ("redis+cluster://h?db=1", "a cluster has no databases"),
-        ("redis:///run/redis.sock", "for a socket, write redis+unix:///"),
-        ("redis://h?socket_colour=red", "\"socket_colour\" is not one of its parameters"),
-        ("redis://h?auth[]=ann&auth[]=hunter2", "\"auth[]\" is not one of its parameters"),
+        (
+            "redis:///run/redis.sock",
+            "for a socket, write redis+unix:///",
+        ),
+        (
+            "redis://h?socket_colour=red",
+            "\"socket_colour\" is not one of its parameters",
+        ),
+        (
+            "redis://h?auth[]=ann&auth[]=hunter2",
+            "\"auth[]\" is not one of its parameters",
+        ),
         ("redis://h?password=a&hunter=2", "write %26 for an & in it"),
         ("redis://h?hunter==", "an unknown parameter"),
         ("redis://h?password=a#hunter2", "write %23"),
-        ("redis://h?password=hunter2;ssl=true", "write & between parameters"),
+        (
+            "redis://h?password=hunter2;ssl=true",
+            "write & between parameters",
+        ),
         ("redis://h?timeout=5;db=2", "write & between parameters"),
         ("redis://a?timeout=5,redis://b", "more than one URL"),
-        ("redis://ann:p@hunter2?timeout=5@h", "percent-encode a password"),
+        (
+            "redis://ann:p@hunter2?timeout=5@h",
+            "percent-encode a password",
+        ),
     ] {
         let message = meaning(url).unwrap_err();
-        assert!(message.contains(said) && !message.contains("hunter"), "{url}: {message}");
+        assert!(
+            message.contains(said) && !message.contains("hunter"),
+            "{url}: {message}"
+        );
     }
 }
 
@@ -172,14 +293,20 @@ fn a_label_does_not_show_the_end_of_a_password_as_a_primarys_name() {
 
 #[test]
 fn each_url_of_the_manual_is_valid() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/urls.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/urls.md"))
+        .unwrap();
     let words = page.split(|letter: char| letter.is_whitespace() || "`'".contains(letter));
-    let urls: Vec<&str> = words.filter(|word| word.contains("://") && !word.ends_with("//")).collect();
+    let urls: Vec<&str> = words
+        .filter(|word| word.contains("://") && !word.ends_with("//"))
+        .collect();
     assert!(urls.len() > 15, "{urls:?}");
     for url in urls {
         let meaning = meaning(&url.replace("PORT", "1"));
         assert!(
-            meaning.as_ref().err().is_none_or(|error| error.contains("cannot read /etc/")),
+            meaning
+                .as_ref()
+                .err()
+                .is_none_or(|error| error.contains("cannot read /etc/")),
             "{meaning:?}"
         );
     }
