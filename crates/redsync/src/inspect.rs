@@ -29,7 +29,7 @@ pub use crate::admin::job_state::{Job, JobAttempt, JobOutcome, JobState};
 pub use crate::admin::list::{ListedLock, Listing};
 pub use crate::admin::semaphore::SemaphoreInspection;
 pub use crate::node::list::Search;
-pub use crate::node::place::QueueEntry;
+pub use crate::node::messages::QueueEntry;
 pub use crate::primitives::election::{Leader, LeaderState, Observer};
 pub use crate::primitives::once::LastRun;
 #[doc(hidden)]

@@ -120,18 +120,13 @@ pub mod node;
 mod options;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg_attr(
-    not(feature = "redis"),
-    allow(dead_code, reason = "only Redis nodes have connections")
-)]
-mod residents;
+mod restart_detector;
 mod runtime;
 mod settings;
 mod sync;
 mod sys;
 mod tokens;
 mod wait;
-mod witness;
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
 // them.

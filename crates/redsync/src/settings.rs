@@ -15,9 +15,9 @@ use crate::protocol::{
     Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload,
     Proposal, Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
 };
+use crate::restart_detector::CallWitness;
 use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{WaitLimit, WaitMode};
-use crate::witness::CallWitness;
 
 /// The validated options of one lock, merged with the [`Defaults`].
 #[derive(Clone, Debug)]

@@ -10,10 +10,10 @@ use tokio::process;
 
 use crate::cli::{OnLost, RunArgs};
 use crate::exit::Exit;
+use crate::process::descendants::{NO_TOKEN, random_digits};
 use crate::process::environment;
 use crate::process::group::Group;
 use crate::process::start_failure::start_failure;
-use crate::process::strays::{NO_TOKEN, random_digits};
 use crate::process::tree::{Search, Tree};
 use crate::process::watchdog::Watchdog;
 use crate::process::{setuid, shell_text};

@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::process::daemons::Daemons;
 use crate::process::group::{Group, named};
-use crate::process::key_listener::{KeyListener, TERMINAL_SIGNALS};
 use crate::process::run_lock::RunLock;
 use crate::process::signals::{JobSignal, JobSignals, name};
 use crate::process::terminal::Terminal;
+use crate::process::terminal_signals::{KeyListener, TERMINAL_SIGNALS};
 use crate::process::tree::Tree;
 use crate::report::Report;
 use crate::sys;

@@ -6,11 +6,11 @@
 
 pub(crate) mod child;
 pub(crate) mod daemons;
+pub(crate) mod descendants;
 pub(crate) mod environment;
 pub(crate) mod forwarders;
 pub(crate) mod group;
 pub(crate) mod job_control;
-pub(crate) mod key_listener;
 pub(crate) mod process_table;
 pub(crate) mod reaper;
 pub(crate) mod run_lock;
@@ -19,9 +19,9 @@ pub(crate) mod shell_text;
 pub(crate) mod signals;
 pub(crate) mod start_failure;
 pub(crate) mod stop_timer;
-pub(crate) mod strays;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;
+pub(crate) mod terminal_signals;
 pub(crate) mod terminate;
 pub(crate) mod tree;
 pub(crate) mod watchdog;

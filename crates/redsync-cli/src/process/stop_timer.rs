@@ -12,9 +12,9 @@ use std::thread;
 use redsync::clock::{Clock, Instant, SystemClock};
 use rustix::process::Signal;
 
+use crate::process::descendants::Strays;
 use crate::process::group::send_to;
 use crate::process::process_table::{Identity, Process};
-use crate::process::strays::Strays;
 
 /// The processes that the watchdog has stopped, besides the group.
 pub(crate) struct Stopped(Vec<Identity>);
@@ -99,8 +99,8 @@ mod tests {
     use rustix::process::Pid;
 
     use super::*;
+    use crate::process::descendants::NO_TOKEN;
     use crate::process::group::Group;
-    use crate::process::strays::NO_TOKEN;
 
     #[test]
     fn the_group_and_known_processes_stop_while_the_caller_is_busy() {

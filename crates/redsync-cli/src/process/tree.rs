@@ -19,10 +19,10 @@ use nix::unistd::{self, getsid};
 use rustix::process::{Pid, Signal, getpid};
 use tokio::time::sleep;
 
+use crate::process::descendants::{RandomDigits, Strays};
 use crate::process::forwarders::without_forwarded;
 use crate::process::group::{Group, is_forbidden, send_to};
 use crate::process::process_table::{Identity, Process};
-use crate::process::strays::{RandomDigits, Strays};
 use crate::sys::{self, name_of};
 
 /// The command and all processes that it started.

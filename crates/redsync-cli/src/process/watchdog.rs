@@ -35,13 +35,13 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::exit::Exit;
+use crate::process::descendants::{NO_TOKEN, Strays, random_digits};
 use crate::process::forwarders::without_forwarded;
 use crate::process::group::{Group, send_to};
 use crate::process::key_listener;
 use crate::process::process_table::Process;
 use crate::process::reaper::Reaper;
 use crate::process::stop_timer::{Stopped, with_stop_timer};
-use crate::process::strays::{NO_TOKEN, Strays, random_digits};
 use crate::report::Report;
 use crate::sys;
 
@@ -252,7 +252,7 @@ impl InternalProcess {
     pub(crate) fn from_arguments() -> Option<Self> {
         match env::args_os().nth(1)?.to_str()? {
             ARGUMENT => Some(Self::Watchdog),
-            key_listener::ARGUMENT => Some(Self::KeyListener),
+            terminal_signals::ARGUMENT => Some(Self::KeyListener),
             _ => None,
         }
     }
@@ -261,7 +261,7 @@ impl InternalProcess {
     pub(crate) fn begin(self) -> Exit {
         match self {
             Self::Watchdog => _ = watch(),
-            Self::KeyListener => key_listener::listen(),
+            Self::KeyListener => terminal_signals::listen(),
         }
         Exit::Success
     }

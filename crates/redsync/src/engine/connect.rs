@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::clock::until;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::{FaultKind, NodeFault};
 use crate::protocol::{Instant, LockName};
 use crate::settings::Settings;

@@ -78,7 +78,7 @@ use crate::engine::rescue::Rescues;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::identities::Identities;
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::{ClientId, Node};
 use crate::protocol::{Instant, LockName, Quorum};
 use crate::runtime::closed::finish_closed_runtime;

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use tokio::runtime;
 
 use crate::engine::release::{BackgroundRelease, OnOutcome};
+use crate::events;
 use crate::protocol::LockName;
+use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
-use crate::runtime::spare::spare_runtime;
+use crate::runtime::fallback::spare_runtime;
 use crate::sync::Mutex;
-use crate::{events, residents};
 
 /// The rescued releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]
@@ -104,7 +105,7 @@ impl Rescues {
         };
         let running = token.engine.tasks.count_task();
         let rescue = async move {
-            ended.inspect(|ended| residents::evict(*ended));
+            ended.inspect(|ended| connection_owners::evict(*ended));
             token.engine.connect(Some(&token.config.claim.name)).await;
             release.send(Some(progress)).await;
             release.follow_up().await;

@@ -16,11 +16,11 @@
 pub(crate) mod fault;
 pub(crate) mod identities;
 mod into;
+pub(crate) mod latency;
 pub(crate) mod list;
 mod memory;
+pub(crate) mod messages;
 mod open;
-pub(crate) mod pace;
-pub(crate) mod place;
 pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
@@ -37,7 +37,9 @@ pub use self::fault::{Applied, FaultKind, NodeFault};
 pub use self::into::{IntoNodes, IntoUrls};
 pub use self::list::{Listed, Page};
 pub use self::memory::MemoryNode;
-pub use self::place::{Claim, ClientId, Entered, Grant, Listener, Look, Place, Placed, Succession};
+pub use self::messages::{
+    Claim, ClientId, Entered, Grant, Listener, Look, Place, Placed, Succession,
+};
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::{Sharing, SqliteNode};
 pub use self::url::redacted;
@@ -50,8 +52,8 @@ pub use crate::tokens::{drawn_reader_token, drawn_token, random_token, this_proc
 // These have their public names at the root and in `inspect`.
 pub(crate) use self::fault::Remedy;
 pub(crate) use self::list::Search;
+pub(crate) use self::messages::QueueEntry;
 pub(crate) use self::open::open;
-pub(crate) use self::place::QueueEntry;
 pub(crate) use self::url::InvalidUrl;
 pub(crate) use crate::protocol::{Holder, TimeLeft, show_owner};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use crate::fork::PerProcess;
-use crate::runtime::spare::spare_runtime;
+use crate::runtime::fallback::spare_runtime;
 use crate::sync::Mutex;
 use crate::sys;
 

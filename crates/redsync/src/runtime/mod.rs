@@ -4,8 +4,13 @@
 //! what a lock is.
 
 pub(crate) mod closed;
+#[cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only Redis nodes have connections")
+)]
+pub(crate) mod connection_owners;
 pub(crate) mod exit;
+pub(crate) mod fallback;
 pub(crate) mod off_worker;
 pub(crate) mod scheduler;
-pub(crate) mod spare;
 pub(crate) mod tasks;

@@ -6,21 +6,21 @@
 //! the request, the command does not start.
 
 mod credentials;
+mod exec_shim;
 mod file_systems;
 mod processes;
 mod program;
 mod signals;
-mod stand_in;
 
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use rustix::process::{Pid, getpid};
 
 pub(crate) use self::credentials::*;
+pub(crate) use self::exec_shim::*;
 pub(crate) use self::file_systems::*;
 pub(crate) use self::processes::*;
 pub(crate) use self::program::*;
 pub(crate) use self::signals::*;
-pub(crate) use self::stand_in::*;
 
 /// Makes this process the parent of its descendants that lose theirs. Returns false if the system
 /// refuses.

@@ -30,7 +30,6 @@ mod release;
 mod replies;
 mod scripts;
 pub(crate) mod servers;
-mod takeovers;
 mod wire;
 
 use std::collections::HashSet;
@@ -48,6 +47,7 @@ use self::connect::dial::CONNECT_TIMEOUT;
 use self::connect::exchange::Executing;
 use self::connect::link::Link;
 use self::connect::lookups::Lookups;
+use self::failover::takeovers::Takeovers;
 use self::keys::Keys;
 use self::pushes::{Channels, Pushes};
 use self::replies::{inspected, unexpected};
@@ -55,7 +55,6 @@ use self::servers::cluster::Cluster;
 use self::servers::info;
 use self::servers::info::{ServerHistory, ServerInfo};
 use self::servers::slots::slot_of;
-use self::takeovers::Takeovers;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,

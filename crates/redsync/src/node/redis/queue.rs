@@ -14,7 +14,7 @@ use super::keys::Keys;
 use super::replies::{entered, numbers, unexpected};
 use super::servers::slots::slot_of;
 use super::{RedisNode, Server, keys, scripts};
-use crate::node::place::no_places;
+use crate::node::messages::no_places;
 use crate::node::{ClientId, Entered, NodeFault, Place, Placed};
 use crate::protocol::LockName;
 

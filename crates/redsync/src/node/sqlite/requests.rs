@@ -8,7 +8,7 @@ use super::lock::{FileStep, load, load_lease};
 use super::queue::{length, shown};
 use super::run_records::is_record;
 use super::store::Store;
-use crate::node::place::{acquired, no_places};
+use crate::node::messages::{acquired, no_places};
 use crate::node::{
     Acquired, Claim, ClientId, Entered, Extended, Grant, IfFree, Look, NodeFault, Place, Released,
     Succession,

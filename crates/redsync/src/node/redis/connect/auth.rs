@@ -13,7 +13,7 @@ use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, passw
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Command;
 use crate::node::{NodeFault, Remedy};
-use crate::runtime::spare::spawn_blocking;
+use crate::runtime::fallback::spawn_blocking;
 use crate::sync::Mutex;
 
 /// A user, a password and a database: what the handshake sends.

@@ -10,8 +10,8 @@ use tokio::task::AbortHandle;
 
 use crate::clock;
 use crate::node::redis::connect::capabilities::Capabilities;
+use crate::node::redis::failover::epoch::PrimaryEpoch;
 use crate::node::redis::pushes::Channels;
-use crate::node::redis::servers::epoch::PrimaryEpoch;
 use crate::node::redis::wire::Wire;
 
 /// A connection that works as far as the client knows.

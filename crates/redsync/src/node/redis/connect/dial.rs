@@ -15,7 +15,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::events;
 use crate::node::NodeFault;
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
@@ -26,11 +26,11 @@ use crate::node::redis::connect::handshake::{
     Established, Handshake, HandshakeMode, RawConnection,
 };
 use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
+use crate::node::redis::failover::epoch::{EpochSource, PrimaryEpoch};
+use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts};
 use crate::node::redis::pushes::Pushes;
-use crate::node::redis::servers::epoch::{EpochSource, PrimaryEpoch};
 use crate::node::redis::servers::info::{self, ServerInfo};
-use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::wire::{OnPush, Value, Wire};
 use crate::node::redis::{replies, scripts};
 

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::node::NodeFault;
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::credentials::Credentials;

@@ -20,7 +20,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 
 use crate::clock::{Clock, SystemClock};
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
@@ -30,21 +30,21 @@ use crate::node::redis::connect::dial::{
     CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS,
 };
 use crate::node::redis::connect::exchange::{Exchange, Executing};
+use crate::node::redis::failover::epoch::PrimaryEpoch;
+use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::faults::{disconnect_fault, is_for_subscriptions_only, is_lasting_refusal};
 use crate::node::redis::keys;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::replies;
 use crate::node::redis::scripts::ECHO;
-use crate::node::redis::servers::epoch::PrimaryEpoch;
 use crate::node::redis::servers::info::{ServerHistory, ServerInfo};
-use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::servers::replicas::Replicas;
 use crate::node::redis::servers::sentinel::{self, Sentinels};
 use crate::node::redis::servers::slots::has_moved;
 use crate::node::redis::wire::{Broken, ErrorReply, Value};
 use crate::node::{Applied, NodeFault, Uptime};
 use crate::protocol::LockName;
-use crate::residents::{self, Resident};
+use crate::runtime::connection_owners::{self, Resident};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
@@ -296,7 +296,10 @@ impl Link {
                         let (finished, done) = watch::channel(());
                         has_tried = true;
                         let (since, runtime) = (Instant::now(), Handle::current().id());
-                        residents::register(runtime, Arc::<Shared>::downgrade(&self.shared));
+                        connection_owners::register(
+                            runtime,
+                            Arc::<Shared>::downgrade(&self.shared),
+                        );
                         *state = State::Connecting {
                             done: done.clone(),
                             failed: failed.clone(),

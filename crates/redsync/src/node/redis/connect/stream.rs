@@ -14,11 +14,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::node::pace::Pace;
+use crate::node::latency::Pace;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Transport;
-use crate::runtime::spare::spawn_blocking;
+use crate::runtime::fallback::spawn_blocking;
 use crate::sync::Mutex;
 use crate::sys;
 

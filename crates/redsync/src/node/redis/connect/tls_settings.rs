@@ -77,7 +77,7 @@ impl TlsSettings {
                         *settings.configs.lock() = configs;
                     }
                 };
-                crate::runtime::spare::spawn_blocking(read).await
+                crate::runtime::fallback::spawn_blocking(read).await
             };
             // After a time-out, the reader goes on, and a later connection gets its result.
             let _ = tokio::time::timeout(SLOW_FILES, reading).await;

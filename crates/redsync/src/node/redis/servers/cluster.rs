@@ -21,9 +21,9 @@ use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Members, Target};
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::link::Link;
+use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::discovery::{Replies, most_useful_fault, query_all};
-use crate::node::redis::servers::predecessor::Predecessors;
 use crate::node::redis::servers::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
 };

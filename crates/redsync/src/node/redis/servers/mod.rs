@@ -1,15 +1,13 @@
 //! Which server is behind a node, and whether it may have lost leases.
 //!
-//! `info` detects restarts, and `epoch` failovers. `sentinel` and `cluster` find the primary, by
+//! `info` detects restarts. `sentinel` and `cluster` find the primary, by
 //! way of `discovery`. `replicas` waits for replication. `shards` detects a proxy that hides
 //! several servers. `flaws` finds settings that put locks at risk.
 
 pub(crate) mod cluster;
 pub(crate) mod discovery;
-pub(crate) mod epoch;
 pub(crate) mod flaws;
 pub(crate) mod info;
-pub(crate) mod predecessor;
 pub(crate) mod replicas;
 pub(crate) mod sentinel;
 pub(crate) mod shards;

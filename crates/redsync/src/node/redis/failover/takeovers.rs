@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connect::address::Address;
-use super::connect::link::Link;
-use super::servers::predecessor::Predecessor;
 use crate::clock::{Clock, SystemClock};
 use crate::node::Claim;
+use crate::node::redis::connect::address::Address;
+use crate::node::redis::connect::link::Link;
+use crate::node::redis::failover::predecessor::Predecessor;
 use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};
 

@@ -13,20 +13,24 @@
 //!
 //! This file sends the requests. The protocol's module `failover` decides what their replies mean.
 
+pub(crate) mod epoch;
+pub(crate) mod predecessor;
+pub(super) mod takeovers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use self::epoch::PrimaryEpoch;
+use self::predecessor::{Predecessor, Predecessors};
 use super::client::Command;
 use super::connect::address::{Address, Failover, Target};
 use super::connect::connection::Connection;
 use super::connect::link::Link;
 use super::doctor::failover_time::{Detector, down_after_of};
 use super::keys::Keys;
-use super::servers::epoch::PrimaryEpoch;
 use super::servers::info::field;
-use super::servers::predecessor::{Predecessor, Predecessors};
 use super::servers::sentinel::LEFT_WITHIN;
 use super::wire::Value;
 use super::{RedisNode, Server, acquire, scripts};

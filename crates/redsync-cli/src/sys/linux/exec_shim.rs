@@ -44,23 +44,23 @@ pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> 
     };
     let (mut socket, other_end) = UnixStream::pair()?;
     send_stdin(&socket)?;
-    let mut stand_in = process::Command::new(program);
-    stand_in
+    let mut exec_shim = process::Command::new(program);
+    exec_shim
         .arg0("redsync")
         .arg(ARGUMENT)
         .arg(own)
         .arg(dies_with_redsync.to_string());
-    stand_in
+    exec_shim
         .arg(command.get_program())
         .arg(name)
         .args(command.get_args());
     for (variable, value) in command.get_envs() {
         match value {
-            Some(value) => stand_in.env(variable, value),
-            None => stand_in.env_remove(variable),
+            Some(value) => exec_shim.env(variable, value),
+            None => exec_shim.env_remove(variable),
         };
     }
-    let Ok(child) = stand_in
+    let Ok(child) = exec_shim
         .stdin(OwnedFd::from(other_end))
         .process_group(0)
         .spawn()
@@ -69,7 +69,7 @@ pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> 
         return spawn_directly(command, dies_with_redsync);
     };
     // Closes this process's copy of the other end.
-    drop(stand_in);
+    drop(exec_shim);
     let mut code = [0; size_of::<i32>()];
     match socket.read_exact(&mut code) {
         Ok(()) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(code))),
